@@ -213,7 +213,7 @@ export type Callback<H, T> = (held: H) => T | PromiseLike<T>;
 
 export type LockMode = 'exclusive' | 'shared';
 
-/** A request that waits never gives null. */
+/** Options for a request that waits, and therefore never yields null. */
 type Waits = { ifAvailable?: false };
 
 export interface WaitOptions {
@@ -261,7 +261,7 @@ export interface LockSet<N extends string = string> extends Map<string, Lock> {
   get(name: string): Lock | undefined;
 }
 
-/** The names that the compiler knows. */
+/** The lock names that are known at compile time. */
 type Known<N extends string> = string extends N ? never : N;
 
 export interface SetOptions<S extends string = string> extends WaitOptions {

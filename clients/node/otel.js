@@ -1,4 +1,4 @@
-// Metrics and spans for OpenTelemetry. otel.d.ts describes the function.
+// OpenTelemetry metrics and spans. The function is documented in otel.d.ts.
 'use strict';
 
 const { RULES, check, checkOptions } = require('./lib/arguments.js');
@@ -14,11 +14,13 @@ const ERROR = 2;
  * @type {Map<import('./lib/native.js').Client, { listener: Listener, labelsOf: (name: string, kind: string) => object }>}
  */
 const clients = new Map();
-/** The instruments of each provider. A second callback of one instrument would replace the counts of the first. */
+/**
+ * The instruments for each provider. A second callback on the same instrument would overwrite the first one's counts.
+ */
 const known = new WeakMap();
 
 /**
- * Each export calls the result first, so it also records the uses that have just ended.
+ * Every export calls the returned function first, so it also records the acquisitions that have just ended.
  * @param {boolean} isGranted
  */
 function counter(isGranted) {
@@ -38,7 +40,7 @@ function counter(isGranted) {
 }
 
 /**
- * Instruments from before the start of the SDK would record nothing, so each use of them asks for the provider.
+ * Instruments created before the SDK starts would record nothing, so look up the provider every time.
  * @param {any} api
  */
 function instrumentsOf(api) {

@@ -1,4 +1,4 @@
-// Fenced transactions. sql.d.ts describes the functions, and spec/fence.sql the steps.
+// Fenced transactions. The functions are documented in sql.d.ts, and the steps in spec/fence.sql.
 'use strict';
 
 const { RULES, check, checkOptions } = require('./lib/arguments.js');
@@ -12,33 +12,33 @@ const { transact } = require('./lib/sql-transaction.js');
 /** @import { Session, Steps } from './lib/sql-transaction.js' */
 /** @typedef {{ held: Fenceable, name: string, slot: number, token: number, written: number }} Presentation */
 
-/** Slot in the row of a lock. A semaphore of the same name has the slots from 0. */
+/** The slot number in a lock's row. A semaphore with the same name uses the slots from 0 up. */
 const LOCK_SLOT = -1;
-/** Most rows in one statement. It fits the largest lock set, and limits the number of statements that a driver prepares. */
+/** Maximum rows per statement. This fits the largest lock set, and limits how many statements a driver prepares. */
 const BATCH_MAX = 64;
 const LEVELS = ['read uncommitted', 'read committed', 'repeatable read', 'serializable'];
-/** IF NOT EXISTS alone needs the privilege CREATE, and fails in a race of two workers. */
+/** IF NOT EXISTS alone would require the CREATE privilege, and can fail when two workers race. */
 const CREATE_IF_ABSENT = `DO $$ BEGIN IF to_regclass('{schema}.plumeria_fences') IS NOT NULL THEN RETURN; END IF;
   ${SQL.postgresql.createInSchema};
   EXCEPTION WHEN unique_violation OR duplicate_table OR duplicate_object THEN NULL; END $$`;
 
-/** Serialization failures and deadlocks, and a missing table, in PostgreSQL and MySQL. */
+/** PostgreSQL and MySQL error codes for serialization failures and deadlocks, and for a missing table. */
 const [CONFLICTS, NO_TABLE] = [['40001', '40P01', '1020', '1213'], ['42P01', '1146']];
 const MISSING_TABLE = 'the plumeria_fences table was not found; create it with createTable, or in a migration';
 /** PostgreSQL's SQLSTATE for a statement that would change one row twice. */
 const CARDINALITY_VIOLATION = '21000';
-/** Most attempts of a transaction in which the fence's own statements meet a conflict. */
+/** Maximum number of attempts when the fence's own statements hit a conflict. */
 const ATTEMPTS_MAX = 100;
 
-/** The program's adapters that have shown a transaction. */
+/** Application-supplied adapters that have been verified to open a transaction. */
 const verified = new WeakSet();
 
-/** The method of `Held`, which can belong to a separate copy of this package. */
+/** A method of `Held`, which may come from a separate copy of this package. */
 const CHECK_STEP = Symbol.for('plumeria.checkStep');
 /** Only a fake lock has this property. It is true unless the test has chosen a token. */
 const PASSES_EACH_FENCE = Symbol.for('plumeria.passesEachFence');
 
-/** Rolls back a transaction whose lock became suspended before the program's callback. */
+/** Thrown to roll back a transaction whose lock was suspended before the application's callback started. */
 class Suspended extends Error {}
 
 /** @type {(db: object, held: unknown, work: (tx: any) => unknown, options?: import('./sql.js').FenceOptions) => Promise<any>} */
@@ -61,7 +61,7 @@ const fenced = async (db, held, work, options = {}) => {
     } catch (error) {
       if (hasBegun) throw error;
       if (error instanceof Error && (hasCode(error, NO_TABLE) || error.message.includes('no such table'))) {
-        // The error keeps its class and code, because programs may test those.
+        // Keep the error's class and code, because applications may test them.
         const before = error.message;
         const after = `${MISSING_TABLE} (cause: ${before})`;
         Reflect.set(error, 'stack', error.stack?.replace(before, () => after));
@@ -85,7 +85,7 @@ function* fencedSteps(session, presentations, work, onBegin) {
     if (!(yield* hasTransaction(session, tag))) throw unsafe('noTransaction');
     verified.add(session.adapter);
   }
-  // A later holder can have passed the fence in a transaction that rolled back. A wait here would block the next one.
+  // A later holder may have passed the fence in a transaction that rolled back. Waiting here would block the next one.
   if (presentations.some(checkLock)) throw new Suspended();
   yield* setTag(session);
   onBegin();
@@ -103,7 +103,7 @@ function* fencedSteps(session, presentations, work, onBegin) {
  */
 function* hasTransaction(session, tag) {
   if (session.dialect === 'sqlite') {
-    // A savepoint would begin a transaction.
+    // In SQLite, setting a savepoint would itself begin a transaction.
     try {
       yield session.run('BEGIN');
     } catch {
@@ -123,7 +123,7 @@ function* hasTransaction(session, tag) {
 }
 
 /**
- * In PostgreSQL, the id of the transaction is its tag.
+ * In PostgreSQL, the transaction's id serves as its tag.
  * @param {Session} session
  * @returns {Steps}
  */
@@ -132,7 +132,7 @@ function* setTag({ dialect, run }) {
 }
 
 /**
- * Runs the block, and checks that the tagged transaction is still open. Returns the result and the rows of the check.
+ * Runs the callback, then checks that the tagged transaction is still open. Returns the result and the check's rows.
  * @param {Session} session
  * @param {unknown} tag
  * @param {() => unknown} block
@@ -178,13 +178,13 @@ const drizzleTable = (/** @type {any} */ core) => {
     written: counter('written'),
     ...(core.mysqlTable && { uses: counter('uses') }),
   };
-  // The names under which Drizzle Kit finds the key.
+  // The names that Drizzle Kit expects the primary key to have.
   const keyName = core.pgTable ? 'plumeria_fences_pkey' : core.mysqlTable && 'plumeria_fences_name_slot';
   return table('plumeria_fences', columns, (/** @type {any} */ { name, slot }) => [core.primaryKey({ name: keyName, columns: [name, slot] })]);
 };
 
 /**
- * Returns what the holders present. All libraries use this order, which keeps two sets from deadlocking.
+ * Returns the tokens to present to the fence. All libraries sort them this way, so two lock sets cannot deadlock.
  * @param {any} given
  * @returns {Presentation[]}
  */
@@ -225,7 +225,7 @@ function checkLock({ held, name, token }) {
 }
 
 /**
- * Locks and raises the rows. Returns the id of the transaction in PostgreSQL.
+ * Locks the fence's rows and raises their tokens. In PostgreSQL, returns the transaction's id.
  * @param {Session} session
  * @param {Presentation[]} presentations
  * @returns {Steps}
@@ -302,7 +302,7 @@ function rowsOf(result) {
 }
 
 /**
- * Throws unless the row is the presentation's own, and has no higher token from a conflicting holder.
+ * Throws unless the row matches the presentation and has no higher token from a conflicting holder.
  * @param {Presentation} presentation
  * @param {any} row
  */
@@ -321,8 +321,8 @@ function judge(presentation, row) {
  * @param {bigint} greatest
  */
 function refuse(presentation, greatest) {
-  // A lock that is valid after the refusal was valid at the refusal. The program gets this answer, so the use of a
-  // suspended lock then ends as lost.
+  // If the lock is valid now, it was also valid when the fence rejected it. The application sees the result of this
+  // check, so a suspended lock is then reported as lost.
   if ('check' in presentation.held) presentation.held.check();
   checkLock(presentation);
   if (PASSES_EACH_FENCE in presentation.held) {
@@ -340,15 +340,15 @@ function refuse(presentation, greatest) {
 }
 
 /**
- * Names the remedy if the error shows that the transaction has ended or failed earlier.
+ * Replaces the error with one that explains the fix, if it shows that the transaction had already ended or failed.
  * @param {any} cause
  */
 function explained(cause) {
   if (cause instanceof UnsafeTransactionError) return cause;
-  // Drizzle wraps each error of a statement.
+  // Drizzle wraps every statement error.
   if (cause?.query && cause.cause instanceof UnsafeTransactionError) return cause.cause;
   if (hasCode(cause, [IN_FAILED_TRANSACTION])) return unsafe('aborted', { cause });
-  // MySQL and SQLite name the missing savepoint. The other texts are from Knex and Sequelize.
+  // MySQL and SQLite mention the missing savepoint by name. The other messages come from Knex and Sequelize.
   return /plumeria_fenced|^Transaction query already complete|^\w+ has been called on this transaction/.test(cause?.message) ? unsafe('ended', { cause }) : cause;
 }
 

@@ -1,4 +1,4 @@
-// Helpers for the tests of a program. testing.d.ts describes them.
+// Helpers for application tests. They are documented in testing.d.ts.
 'use strict';
 
 const { spawn } = require('node:child_process');
@@ -10,11 +10,11 @@ const { RULES, check, checkOptions, testMembers } = require('./lib/arguments.js'
 const { PlumeriaError } = require('./lib/errors.js');
 const { fakeLock } = require('./lib/fake-lock.js');
 
-/** Returns the server of the package `plumeria-server`, or else the name to search in `PATH`. */
+/** Returns the server binary from the `plumeria-server` package, or else the name to look up in `PATH`. */
 function findServer() {
-  // The package has programs only for Linux.
+  // The package only contains Linux binaries.
   if (process.platform !== 'linux') return 'lock-server';
-  // Not every package manager lets this package see the other packages of the program.
+  // Not every package manager lets this package see the application's other packages.
   for (const directory of [__dirname, process.cwd()]) {
     try {
       return createRequire(join(directory, 'index.js')).resolve('plumeria-server/bin/lock-server');
@@ -36,7 +36,7 @@ async function loseLocks(client) {
 async function startCluster(options = {}) {
   checkOptions(options, { members: RULES.count, program: RULES.text });
   const { members = 1, program = findServer() } = options;
-  // The cluster ends when this process closes the pipe for the commands, or dies.
+  // The cluster shuts down when this process closes the command pipe or dies.
   const flags = ['dev', '--base-port=0', `--replicas=${members}`, '--control', '--restart'];
   const server = spawn(program, flags, { detached: true });
   try {
@@ -51,7 +51,7 @@ async function startCluster(options = {}) {
   /** @param {string} text */
   const collect = (text) => (errors += text);
   server.stderr.setEncoding('utf8').on('data', collect);
-  // A command for a cluster that has ended fails by its missing answer.
+  // If the cluster has exited, the command fails anyway because it gets no response.
   server.stdin.on('error', () => {});
   const ended = once(server, 'close');
   const lines = createInterface(server.stdout)[Symbol.asyncIterator]();
@@ -66,7 +66,7 @@ async function startCluster(options = {}) {
     server.once('close', () => testMembers.delete(member));
   }
 
-  // Only calls keep the process alive, so a test that forgets to stop the cluster still ends.
+  // Only pending calls keep the process alive, so a test that forgets to stop the cluster still exits.
   const handles = [server, .../** @type {import('node:net').Socket[]} */ ([server.stdin, server.stdout, server.stderr])];
   let calls = 0;
   for (const handle of handles) handle.unref();
@@ -114,7 +114,7 @@ async function startCluster(options = {}) {
 const rolledBack = (/** @type {any} */ db) => {
   const isOne = (db?.isTransaction && db.client) || db?.escapeLiteral || (db?.unprepare && !db.promise) || typeof db?.inTransaction === 'boolean';
   check('the argument', db, ['a transaction of Knex, or one connection of pg, mysql2/promise or better-sqlite3', () => Boolean(isOne)]);
-  // sql.js can belong to a separate copy of this package. A pool of pg replaces `release` for each borrower.
+  // sql.js may come from a separate copy of this package. A pg pool replaces `release` for each borrower.
   db[Symbol.for('plumeria.rolledBack')] = db.release;
   return db;
 };

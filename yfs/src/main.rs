@@ -1,4 +1,4 @@
-//! The program `yfs`; see [`yfs::command_line`].
+//! The `yfs` binary; see [`yfs::command_line`].
 
 use std::process::ExitCode;
 

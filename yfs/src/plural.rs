@@ -1,4 +1,4 @@
-//! Counts as messages show them.
+//! Formats counts for messages.
 
 use std::fmt::Display;
 

@@ -1,4 +1,4 @@
-//! Checks that the manual has the current help of `yfs`.
+//! Checks that the manual contains the current help text for `yfs`.
 
 #[path = "../../tests/reference/check.rs"]
 mod check;

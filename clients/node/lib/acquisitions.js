@@ -1,4 +1,4 @@
-// What a client knows of its locks after the program has released or dropped them.
+// Keeps track of a client's locks after the application has released or dropped them.
 'use strict';
 
 const { setImmediate } = require('node:timers');
@@ -6,30 +6,31 @@ const { setImmediate } = require('node:timers');
 /** @import { Held } from './held.js' */
 
 /**
- * Counts the acquisitions of one grant. It lives as long as one of their `Lock` objects.
+ * Counts the acquisitions of one grant. It stays alive as long as any of their `Lock` objects does.
  * @typedef {{ token: number, acquisitions: number }} Counter
  */
 
 /**
- * All clients share it, because a program can drop its client together with the lock.
+ * Shared by all clients, because an application can drop its client together with the lock.
  * @type {FinalizationRegistry<() => void>}
  */
 const guards = new FinalizationRegistry((onDrop) => onDrop());
 
 /**
- * It counts in JavaScript, because a native object with a finalizer would slow down each acquisition of a cached lock.
+ * The counting is done in JavaScript, because a native object with a finalizer would slow down every acquisition of a
+ * cached lock.
  */
 class Acquisitions {
   #client;
   #events;
   #caches;
   /**
-   * The manual guards of this turn of the event loop. Most are released in it, and need no finalizer.
+   * Manual guards created in this turn of the event loop. Most are released within the turn, and need no finalizer.
    * @type {{ lock: Held, key: number }[]}
    */
   #recent = [];
   /**
-   * The latest grant of each name.
+   * The latest grant for each lock name.
    * @type {Map<string, WeakRef<Counter>>}
    */
   #latest = new Map();
@@ -39,7 +40,7 @@ class Acquisitions {
   /**
    * @param {import('./native.js').Client} client
    * @param {import('./events.js').SessionEvents} events
-   * @param {boolean} caches Whether the client caches explicitly.
+   * @param {boolean} caches Whether the client uses explicit caching.
    */
   constructor(client, events, caches) {
     this.#client = client;
@@ -48,9 +49,9 @@ class Acquisitions {
   }
 
   /**
-   * Counts an acquisition of a grant. An exclusive acquisition without explicit caching needs a token of its own (C3).
-   * For such an acquisition, it returns a function to call if the program first reads the token after the release. That
-   * function returns the token and ends the grant, or returns 0 if a later acquisition has had the same grant.
+   * Counts an acquisition of a grant. An exclusive acquisition without explicit caching needs its own token (C3), so in
+   * that case this returns a function to call if the application first reads the token after the release. That function
+   * ends the grant and returns the token, or returns 0 if a later acquisition has reused the grant.
    * @param {import('./native.js').Grant} grant
    * @returns {(() => number) | undefined}
    */
@@ -76,7 +77,7 @@ class Acquisitions {
   }
 
   /**
-   * Warns if the garbage collector finds this object while its lock is held.
+   * Warns if `lock` is garbage-collected while it is still held.
    * @param {Held} lock
    * @param {import('./native.js').Grant} grant
    */

@@ -1,4 +1,4 @@
-// Checks the arguments of the program, so that each error names the wrong one.
+// Validates the application's arguments, so that each error can say which argument is wrong.
 'use strict';
 
 const { ReadStream } = require('node:fs');
@@ -6,18 +6,18 @@ const { Readable, isReadable } = require('node:stream');
 const { inspect, types } = require('node:util');
 const { InvalidArgumentError } = require('./errors.js');
 
-/** Longest text that an error repeats. The shortest token has one character more. */
+/** Maximum length of a string that an error message quotes. The shortest token is one character longer. */
 const SHOWN_MAX = 15;
-/** Longest array whose texts an error describes. */
+/** Maximum length of an array of strings whose items an error message lists. */
 const ITEMS_MAX = 3;
 
 /**
- * What an argument must be, in words and as a test.
+ * A requirement for an argument, as a description and a predicate.
  * @typedef {[expected: string, test: (value: unknown) => boolean]} Rule
  */
 
 /**
- * UTF-8 has no lone surrogates. Their replacement would turn different names into one.
+ * UTF-8 cannot encode lone surrogates, and replacing them could make different names collide.
  * @param {unknown} value
  */
 const isText = (value) => typeof value === 'string' && value.isWellFormed();
@@ -28,10 +28,13 @@ const isTimestamp = (value) => Number.isSafeInteger(value) && Number(value) >= 0
 /** @param {unknown} value */
 const isLogger = (value) => ['info', 'warn'].every((level) => typeof Object(value)[level] === 'function');
 
-/** The mistakes that a request can allow. This library accepts `release-before-commit`, but does not detect it. */
+/**
+ * The checks that a request can turn off. This library accepts `release-before-commit`, but does not detect that
+ * mistake.
+ */
 const MISTAKES = ['no-table', 'release-before-commit', 'unfinished-work'];
 
-/** @type {Set<string>} The members of running test clusters. Their clients ignore the variables. */
+/** @type {Set<string>} Members of running test clusters, whose clients ignore the environment variables. */
 const testMembers = new Set();
 
 /** @satisfies {Record<string, Rule>} */
@@ -64,7 +67,7 @@ function check(what, value, [expected, test]) {
 }
 
 /**
- * Describes a wrong argument. An object or a longer text can contain a key or a ticket, so only its type is shown.
+ * Describes an invalid argument. An object or a long string may contain a key or a ticket, so only its type is shown.
  * @param {unknown} value
  * @returns {string}
  */
@@ -78,7 +81,7 @@ function shown(value) {
 }
 
 /**
- * Refuses unknown options, because a misspelt `timeout` would mean a wait without a limit.
+ * Rejects unknown options, because a misspelt `timeout` would otherwise mean waiting forever.
  * @param {object} options
  * @param {Record<string, Rule>} rules
  */
@@ -88,7 +91,7 @@ function checkOptions(options, rules) {
     const value = Reflect.get(options, key);
     if (value === undefined) continue;
     if (!Object.hasOwn(rules, key)) {
-      // Code for Web Locks may pass `steal: false`, but that is no option to suggest.
+      // Code written for Web Locks may pass `steal: false`, but the message should not suggest that option.
       const known = Object.keys(rules).filter((option) => option !== 'steal');
       throw new InvalidArgumentError(`unknown option ${inspect(key)}; the options are ${known.join(', ')}`);
     }
@@ -104,7 +107,7 @@ function checkTicket(ticket) {
   if (typeof ticket !== 'string') throw new InvalidArgumentError(`the ticket must be a string, not ${ticket === null ? null : typeof ticket}`);
 }
 
-/** @param {unknown[]} values The arguments of `acquire` after the name. */
+/** @param {unknown[]} values The arguments to `acquire` that follow the name. */
 function rejectCallback(...values) {
   if (values.some((value) => typeof value === 'function')) {
     throw new InvalidArgumentError('acquire does not take a callback; use request(), which runs the callback and then releases the lock');
@@ -112,10 +115,10 @@ function rejectCallback(...values) {
 }
 
 /**
- * Checks a function that is to run under a lock or permit.
+ * Validates a function that will run under a lock or permit.
  * @param {string} what
  * @param {unknown} work
- * @param {{ allow?: unknown } | undefined} options They may be unchecked.
+ * @param {{ allow?: unknown } | undefined} options May not have been validated yet.
  */
 function checkWork(what, work, options) {
   if (types.isGeneratorFunction(work)) rejectUnfinishedWork(`${what} is a generator function`, options?.allow);
@@ -123,7 +126,7 @@ function checkWork(what, work, options) {
 }
 
 /**
- * Checks what a function has returned under a lock or permit.
+ * Validates the return value of a function that ran under a lock or permit.
  * @param {unknown} result
  * @param {unknown} allow
  */
@@ -134,8 +137,9 @@ function checkResult(result, allow) {
 }
 
 /**
- * Whether a stream has yet to run the application's code, or to read a file. Sockets and HTTP messages, which callbacks
- * often return, only receive data. They are subclasses of `Readable`, and the body of a `fetch` is a byte stream.
+ * Whether a stream still has to run application code or read a file. This excludes sockets and HTTP messages, which
+ * callbacks often return, because they only receive data. They are subclasses of `Readable`, and a `fetch` body is a
+ * byte stream.
  * @param {object} value
  */
 function isUnfinishedStream(value) {
@@ -143,7 +147,7 @@ function isUnfinishedStream(value) {
   return value instanceof ReadableStream && !value.locked && isReadable(Object(value)) && !isByteStream(value);
 }
 
-/** @param {ReadableStream} stream It must not be locked. */
+/** @param {ReadableStream} stream Must not be locked. */
 function isByteStream(stream) {
   try {
     stream.getReader({ mode: 'byob' }).releaseLock();
@@ -166,8 +170,8 @@ function rejectUnfinishedWork(problem, allow) {
 }
 
 /**
- * Whether a function certainly cannot see its arguments. Its `length` alone omits rest and default parameters, and the
- * source of a bound function or a proxy is hidden.
+ * Whether a function definitely cannot access its arguments. `length` alone is not enough because it omits rest and
+ * default parameters, and the source of a bound function or a proxy is not available.
  * @param {Function} callback
  */
 function ignoresArguments(callback) {
@@ -177,7 +181,7 @@ function ignoresArguments(callback) {
 }
 
 /**
- * Reads `callback` or `options, callback`.
+ * Parses arguments of the form `(callback)` or `(options, callback)`.
  * @template {object} O
  * @template {Function} C
  * @param {[C] | [O | undefined, C]} rest
@@ -196,7 +200,7 @@ function optionsAndCallback(rest) {
 }
 
 /**
- * The error of Web Locks for options that it or this library does not support.
+ * Creates the Web Locks error for options that either Web Locks or this library does not support.
  * @param {string} message
  */
 function notSupported(message) {
@@ -204,7 +208,7 @@ function notSupported(message) {
 }
 
 /**
- * Returns the timeout for the native module, where 0 is a try.
+ * Returns the timeout to pass to the native module, where 0 means a try-acquire.
  * @param {{ ifAvailable?: boolean, timeout?: number, signal?: AbortSignal }} options
  */
 function timeoutOf({ ifAvailable, timeout, signal }) {

@@ -1,13 +1,15 @@
-// Notices a promise that the program has forgotten to await.
+// Detects a promise that the application forgot to await.
 'use strict';
 
-/** Number of watched promises that the program has not awaited. */
+/** Number of watched promises that the application has not awaited. */
 let unawaited = 0;
-/** Whether a check is due or has warned. A loop that never yields must not queue a check for each promise. */
+/**
+ * Whether a check is pending or has already warned, so that a loop that never yields does not queue one per promise.
+ */
 let isChecked = false;
 
 /**
- * `await` calls the method `then` of a subclass, but not that of a plain promise.
+ * This is a subclass because `await` calls the `then` method of a subclass, but not that of a plain promise.
  * @extends {Promise<void>}
  */
 class Watched extends Promise {
@@ -26,7 +28,7 @@ class Watched extends Promise {
 }
 
 /**
- * Warns once if the program does not await the result in this turn of the event loop.
+ * Warns once if the application does not await the result in this turn of the event loop.
  * @param {Promise<void>} promise
  * @param {string} call
  * @returns {Promise<void>}

@@ -1,7 +1,7 @@
-// Runs the program's callbacks while it holds locks or permits.
+// Runs the application's callbacks under locks or permits.
 //
-// Callbacks that await a call are found in V8's async stack trace, because AsyncLocalStorage cannot tell an awaited
-// call from one that the callback has only started.
+// To find the callbacks that are awaiting a call, we inspect V8's async stack trace, because AsyncLocalStorage cannot
+// tell an awaited call from one that the callback has only started.
 'use strict';
 
 const { setImmediate: nextTurn } = require('node:timers/promises');
@@ -13,21 +13,23 @@ const { keepAlive } = require('./waiting.js');
 /** @import { LockLostError } from './errors.js' */
 
 /**
- * Runs one callback at a time. The function `run` has a unique name, which identifies the callback in a stack trace.
+ * Runs one callback at a time. Its `run` function has a unique name, which identifies the callback in a stack trace.
  * @typedef {object} Runner
  * @property {Held[]} locks The locks of the running callback.
  * @property {<T>(signal: AbortSignal | undefined, callback: () => T | PromiseLike<T>) => Promise<T>} run
  */
 
-/** Most runners that a client keeps for later callbacks. */
+/** Maximum number of idle runners that a client keeps for reuse. */
 const IDLE_MAX = 64;
 /** @type {Held[]} */
 const NO_LOCKS = [];
-/** A process can have several copies of this package. */
+/** Random, because a process can load several copies of this package. */
 const NAME_PREFIX = `run_${Math.random().toString(36).slice(2)}_`;
 let lastRunner = 0;
 
-/** The running callbacks of one client. They keep the process alive, because one may wait only for `lock.signal`. */
+/**
+ * A client's running callbacks. They keep the process alive, because a callback may be waiting only for `lock.signal`.
+ */
 class Callbacks {
   #running = 0;
   #isClosed = false;
@@ -37,12 +39,12 @@ class Callbacks {
   #idle = [];
 
   /**
-   * Runs the callback, then releases all locks and waits until the releases have left the process. After a success, it
-   * first confirms locks that have an outage grace. A loss replaces the callback's result. If the callback has failed,
-   * its error becomes the cause.
+   * Runs the callback, then releases all locks and waits until the releases have been sent. If the callback succeeds,
+   * locks with a grace period are confirmed first. If a lock was lost, the call rejects with that loss, and any error
+   * from the callback becomes its cause.
    * @template T
    * @param {Held[]} locks
-   * @param {AbortSignal | undefined} signal Can still abort between the grant and the callback.
+   * @param {AbortSignal | undefined} signal Can still abort the call between the grant and the start of the callback.
    * @param {() => T | PromiseLike<T>} callback
    * @returns {Promise<T>}
    */
@@ -53,14 +55,14 @@ class Callbacks {
   }
 
   /**
-   * Lets the process end, even if a callback never does. The callbacks that await the result of this call cannot end
-   * before the close, so their locks become manual guards.
+   * Allows the process to exit, even if a callback never finishes. Callbacks that are awaiting this call cannot finish
+   * before the client is closed, so their locks become manual guards.
    */
   async close() {
     if (this.#running > 0 && !this.#isClosed) keepAlive(-1);
     this.#isClosed = true;
     if (this.#running === 0) return;
-    // The callers begin to await only after this call has returned.
+    // The callers only start awaiting once this call has returned.
     await nextTurn();
     const waiting = namesOfCallers();
     for (const { run, locks } of this.#runners) {
@@ -69,7 +71,7 @@ class Callbacks {
   }
 
   /**
-   * Whether a callback under one of these locks awaits the result of this call.
+   * Whether a callback running under one of these locks is awaiting this call.
    * @param {string[]} names
    */
   async enclose(names) {
@@ -118,12 +120,15 @@ class Callbacks {
   }
 }
 
-/** The names of the functions that await the running one, from V8's async stack trace. It ends at a `Promise.race`. */
+/**
+ * Returns the names of the functions awaiting the current one, from V8's async stack trace, which stops at a
+ * `Promise.race`.
+ */
 function namesOfCallers() {
   const { prepareStackTrace, stackTraceLimit } = Error;
   /** @type {NonNullable<typeof prepareStackTrace>} */
   const names = (_error, sites) => sites.map((site) => site.getFunctionName());
-  // An assignment would throw if the program has frozen `Error`.
+  // A plain assignment would throw if the application has frozen `Error`.
   Reflect.set(Error, 'prepareStackTrace', names);
   Reflect.set(Error, 'stackTraceLimit', Infinity);
   try {
@@ -135,7 +140,7 @@ function namesOfCallers() {
 }
 
 /**
- * Returns the first loss.
+ * Releases the locks, and returns the error for the first one that was lost, if any.
  * @param {Held[]} locks
  */
 function releaseAll(locks) {

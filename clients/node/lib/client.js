@@ -1,4 +1,4 @@
-// The client. index.d.ts describes its methods.
+// The client. Its methods are documented in index.d.ts.
 'use strict';
 
 const { basename } = require('node:path');
@@ -31,18 +31,21 @@ const { watch } = require('./watch.js');
  * @typedef {[api.Callback<Lock, T>] | [api.WaitOptions | undefined, api.Callback<Lock, T>]} Work
  */
 
-/** Requests after which one waits for a turn of the event loop. A loop over a cached lock would starve timers and I/O. */
+/**
+ * Number of requests after which to yield to the event loop. Otherwise, a loop over a cached lock would starve timers
+ * and I/O.
+ */
 const REQUESTS_PER_TURN = 1024;
 /**
- * The values of `native.Purpose`. A critical section is a callback under a lock, and a guard is a lock that the program
- * releases itself. The purpose decides whether a request waits for a stale critical section, which has lost its lock
- * but still runs (C11). `SECTION` waits. `GUARD` and `NESTED_SECTION` do not, because the stale critical section may be
- * waiting for them. `MAYBE_NESTED_SECTION` waits too, but fails after one lease unless it has a timeout.
+ * The values of `native.Purpose`. A critical section is a callback under a lock, and a guard is a lock that the
+ * application releases itself. The purpose determines whether a request waits for a stale critical section, one that
+ * has lost its lock but is still running (C11). `SECTION` waits. `GUARD` and `NESTED_SECTION` do not, because the stale
+ * section may be waiting for them. `MAYBE_NESTED_SECTION` waits too, but fails after one lease unless it has a timeout.
  */
 const [GUARD, SECTION, NESTED_SECTION, MAYBE_NESTED_SECTION] = /** @type {const} */ ([0, 1, 2, 3]);
 
 const { allow, callback: CALLBACK, count, date, flag, logger, mode, object, signal, text, texts, textOrTexts, time } = RULES;
-// The options of each kind of call, with the rule for each value.
+// The options that each kind of call accepts, with a validation rule for each.
 const CONNECT = {
   endpoints: textOrTexts,
   name: text,
@@ -84,7 +87,7 @@ async function connect(options = {}) {
   return wrap(client, options);
 }
 
-/** The default client name. The limit of 255 bytes leaves room for the replacement of a split character. */
+/** The default client name, truncated so that it stays within 255 bytes even if a split character gets replaced. */
 function scriptName() {
   return Buffer.from(basename(process.argv[1] ?? 'node')).toString('utf8', 0, 253);
 }
@@ -93,7 +96,7 @@ function scriptName() {
 function nativeClient(options) {
   const { endpoints, name, lease, lockDelay, connectTimeout, tls = {}, cache, onRevoke, listener } = options;
   checkOptions(tls, TLS);
-  // The client of a test cluster must ignore the credentials in the environment.
+  // A client of a test cluster must ignore the credentials in the environment.
   const isOfTest = String(endpoints).split(',').every((member) => testMembers.has(member));
   const settings = {
     endpoints: typeof endpoints === 'string' ? endpoints : endpoints?.join(','),
@@ -114,7 +117,7 @@ function nativeClient(options) {
 }
 
 /**
- * Makes the public client for a native one, and attaches its events, listener and revoke hook.
+ * Wraps a native client in the public one, and attaches its events, listener and revoke hook.
  * @param {native.Client} client
  * @param {api.ConnectOptions} options
  */
@@ -125,7 +128,7 @@ function wrap(client, options) {
   if (listener) deliveries.set(client, new Delivery(client, listener, events));
   const acquisitions = new Acquisitions(client, events, cache ?? onRevoke !== undefined);
   const wrapper = new Client(client, events, acquisitions, onRevoke && new Hook(client, onRevoke));
-  // The compiler does not see the property `token` of the locks.
+  // The compiler cannot see the locks' `token` property.
   return /** @type {api.Client} */ (/** @type {unknown} */ (wrapper));
 }
 
@@ -136,7 +139,9 @@ class Client {
   #hook;
   #callbacks = new Callbacks();
   #requests = 0;
-  /** Last key for a cached lock. A key identifies an acquisition in the native module, whose own keys are positive. */
+  /**
+   * The last key used for a cached lock. Keys identify acquisitions in the native module, whose own keys are positive.
+   */
   #key = 0;
 
   /**
@@ -215,14 +220,14 @@ class Client {
       if (++this.#requests % REQUESTS_PER_TURN === 0) await nextTurn();
       return lock;
     } catch (error) {
-      // The caller's stack can overflow after a cached lock was taken.
+      // The caller's stack can overflow after a cached lock has been acquired.
       client.release(key, false);
       throw error;
     }
   }
 
   /**
-   * Takes over a parked lock. With a callback it works like `request`, and without one like `acquire`.
+   * Claims a parked lock. With a callback it works like `request`, and without one like `acquire`.
    * @template T
    * @param {string} ticket
    * @param {[api.WaitOptions?] | Work<T>} rest
@@ -255,8 +260,8 @@ class Client {
   }
 
   /**
-   * The purpose of a new callback, while other callbacks have lost these locks and still run. A timer or a
-   * `Promise.race` hides the callers, so a request is never certainly outside those callbacks.
+   * Returns the purpose of a new callback while other callbacks that have lost these locks are still running. A timer
+   * or a `Promise.race` hides the callers, so we can never be sure that a request is not nested in those callbacks.
    * @param {string[]} names
    */
   async #purposeBeside(names) {
@@ -328,10 +333,11 @@ class Client {
         throw error;
       }
       if (Held.needsConfirmation(run)) await Held.confirmEnd(run);
-      // With retry, only the success marks the period as done, and that needs the lock. This throws if it is lost.
+      // With `retry`, the period is only marked as done on success, which requires the lock. This throws if the lock
+      // was lost.
       if (retry) run[CHECK_STEP]();
       await wait(() => this.#client.succeeded(turn.grant.key)).catch((error) => {
-        // Without retry, the period is marked already.
+        // Without `retry`, the period has already been marked.
         if (retry) throw error;
       });
       return { status: turn.status, value };
@@ -373,7 +379,8 @@ class Client {
     try {
       await Promise.all([this.#callbacks.close(), wait(() => this.#client.close())]);
     } catch (error) {
-      // Only a failed hook leaves the session open, and needs the exit handler. Its error is a plain `PlumeriaError`.
+      // Only a failed hook leaves the session open, so that the exit handler is still needed. That error is a plain
+      // `PlumeriaError`.
       if (Object.getPrototypeOf(error) !== PlumeriaError.prototype) forget(this.#client);
       throw error;
     } finally {
@@ -386,7 +393,7 @@ class Client {
   /** For testing.js, which a bundler or a test framework can load as a separate copy of this package. */
   async [Symbol.for('plumeria.loseLocks')]() {
     await wait(() => this.#client.loseLocks());
-    // The first poll can finish the call. The signals abort in the I/O phase, which lies between any two turns.
+    // The call can complete on its first poll. Signals abort in the I/O phase, which runs between any two turns.
     await nextTurn();
     await nextTurn();
     this.#events.report();

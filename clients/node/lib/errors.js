@@ -1,4 +1,4 @@
-// The error classes. index.d.ts describes them.
+// The error classes, which are documented in index.d.ts.
 'use strict';
 
 class PlumeriaError extends Error {
@@ -39,7 +39,8 @@ class UnavailableError extends PlumeriaError {
   code = 'ERR_PLUMERIA_UNAVAILABLE';
 
   /**
-   * A wait that ends during an outage gives an error of two classes. So does a limit that keeps the primary busy.
+   * A wait that times out during an outage throws an error that belongs to two classes, and so does a limit that keeps
+   * the primary busy.
    * @param {unknown} value
    */
   static [Symbol.hasInstance](value) {
@@ -65,13 +66,13 @@ class TransferUnknownError extends UnavailableError {
     this.#ticket = ticket;
   }
 
-  /** A getter, because loggers print the own properties of an error. */
+  /** This is a getter because loggers print an error's own properties. */
   get ticket() {
     return this.#ticket;
   }
 }
 
-/** The class for each kind of error of the native module. */
+/** Maps the native module's error kinds to classes. */
 const CLASSES = new Map([
   ['closed', ClosedError],
   ['denied', DeniedError],
@@ -85,7 +86,7 @@ const CLASSES = new Map([
 ]);
 
 /**
- * Calls the native module, and gives its errors their class.
+ * Calls the native module, and converts its errors to the matching class.
  * @template T
  * @param {() => T} call
  * @returns {T}
@@ -101,7 +102,7 @@ function typed(call) {
     const Class = CLASSES.get(kind);
     if (!Class) throw error;
     const details = detail && (detail === 'unavailable' ? { unavailable: true } : { reason: detail });
-    // Programs retry on this code.
+    // Applications retry on this code.
     const retried = code === 'limit/unavailable' && { code: 'ERR_PLUMERIA_UNAVAILABLE' };
     throw Object.assign(new Class(message), details, retried);
   }
@@ -128,7 +129,7 @@ exports.UnavailableError = UnavailableError;
 exports.lostError = lostError;
 exports.typed = typed;
 
-// A minifier renames classes, but no keys. The first line of a stack trace takes the name from the prototype.
+// Minifiers rename classes but not keys. The first line of a stack trace takes the error's name from the prototype.
 for (const [name, Class] of Object.entries(exports)) {
   if (Class.prototype instanceof Error) Object.defineProperty(Class, 'name', { value: name }).prototype.name = name;
 }

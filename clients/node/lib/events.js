@@ -1,4 +1,4 @@
-// Reports the changes of a client's session to the program.
+// Reports changes in a client's session to the application.
 'use strict';
 
 const { debuglog, inspect } = require('node:util');
@@ -27,7 +27,7 @@ class SessionEvents {
   #onSessionLost;
 
   /**
-   * Follows the client until it is closed.
+   * Reports the client's events until it is closed.
    * @param {import('./native.js').Client} client
    * @param {api.ConnectOptions} options
    */
@@ -40,7 +40,7 @@ class SessionEvents {
     void this.#follow();
   }
 
-  /** Reports the changes that have already happened, so that none comes after the call that has caused it. */
+  /** Reports pending changes now, so that none arrives after the call that caused it has returned. */
   report() {
     for (let event; (event = this.#client.takeEvent()); ) this.#report(event);
   }
@@ -65,7 +65,7 @@ class SessionEvents {
 }
 
 /**
- * Calls a function of the program, whose failure must not end the reports.
+ * Calls an application function, making sure that its failure does not stop later reports.
  * @param {string} what
  * @param {() => unknown} call
  */

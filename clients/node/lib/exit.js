@@ -1,4 +1,4 @@
-// Gives the locks back when the process or the worker thread ends.
+// Releases the locks when the process or worker thread exits.
 'use strict';
 
 const { isBusy, wait } = require('./waiting.js');
@@ -6,13 +6,15 @@ const { isBusy, wait } = require('./waiting.js');
 /** @import { Client } from './native.js' */
 
 /**
- * The clients that are not closed, each with whether it has a revoke hook. Like a socket, an open client is never
- * collected.
+ * Maps each open client to whether it has a revoke hook. Like a socket, an open client is never garbage-collected.
  * @type {Map<Client, boolean>}
  */
 const clients = new Map();
 
-/** A hook needs the event loop, so it runs when the loop has nothing else to do. It must not run under a holder. */
+/**
+ * Revoke hooks need the event loop, so they run when it has nothing else to do. They must not run while a lock is in
+ * use.
+ */
 function onBeforeExit() {
   if (isBusy()) return;
   for (const [client, hasHook] of clients) {

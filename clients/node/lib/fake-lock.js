@@ -1,4 +1,4 @@
-// A lock that needs no server, for the unit tests of a program. testing.d.ts describes it.
+// A fake lock for application unit tests, which needs no server. It is documented in testing.d.ts.
 'use strict';
 
 const { RULES, check, checkOptions } = require('./arguments.js');

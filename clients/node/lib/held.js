@@ -1,4 +1,4 @@
-// The acquisition of a lock or permit. index.d.ts describes the classes.
+// Guards for acquisitions of locks and permits. The classes are documented in index.d.ts.
 'use strict';
 
 const { inspect } = require('node:util');
@@ -14,7 +14,7 @@ const { keepAlive, wait } = require('./waiting.js');
 
 /** The values of `native.Confirmation`. */
 const [BY_PROGRAM, BEFORE_STEP, AT_END] = /** @type {const} */ ([0, 1, 2]);
-/** sql.js can belong to a separate copy of this package. */
+/** A global symbol, because sql.js may come from a separate copy of this package. */
 const CHECK_STEP = Symbol.for('plumeria.checkStep');
 const REPORTER = Symbol.for('plumeria.reporter');
 const ALLOWED = Symbol.for('plumeria.allowed');
@@ -22,8 +22,8 @@ const ALLOWED = Symbol.for('plumeria.allowed');
 /** @implements {Omit<api.Held, 'token'>} */
 class Held {
   /**
-   * `token` is an own property, so that a copy of the object has it. It is a getter, because a read ends the grant after
-   * this acquisition. All objects share the getter, which keeps them fast.
+   * `token` is an own property so that copies of the object include it. It is a getter because reading it ends the
+   * grant after this acquisition. All objects share one getter, which keeps them fast.
    */
   static #TOKEN = {
     enumerable: true,
@@ -48,27 +48,27 @@ class Held {
   #isEndConfirmed = false;
   #isReleased = false;
   /**
-   * Resolves when the release of a critical section has left the process.
+   * Resolves once a critical section's release has been sent.
    * @type {Promise<void> | undefined}
    */
   #sent;
   /**
-   * Set when the loss is first seen. A release or a suspension is no loss.
+   * Set when the loss is first noticed. A release or a suspension does not count as a loss.
    * @type {LockLostError | undefined}
    */
   #loss;
   /**
-   * Made at the first use of `signal`, so that other acquisitions of a cached lock start no operation.
+   * Created on first use of `signal`, so that other acquisitions of a cached lock need not start an operation.
    * @type {AbortController | undefined}
    */
   #controller;
   /**
-   * The one operation that waits for the end of this acquisition.
+   * The single operation that waits for this acquisition to end.
    * @type {Promise<void> | undefined}
    */
   #ended;
   /**
-   * The result of all calls of `lost`.
+   * The promise that all calls to `lost` return.
    * @type {Promise<void> | undefined}
    */
   #lost;
@@ -76,7 +76,7 @@ class Held {
   /**
    * @param {Client} client
    * @param {Grant} grant
-   * @param {() => number} [readLate] Returns the token if its first read comes after the release.
+   * @param {() => number} [readLate] Returns the token if it is first read after the release.
    */
   constructor(client, { key, name, token, hasGrace = false }, readLate) {
     this.#readLate = readLate;
@@ -89,7 +89,7 @@ class Held {
   }
 
   /**
-   * Records the option `allow`. Most uses have none, so it is no field.
+   * Records the `allow` option. It is not a field because most acquisitions do not set it.
    * @template {Held} H
    * @param {H} held
    * @param {api.WaitOptions['allow']} names
@@ -99,7 +99,7 @@ class Held {
   }
 
   /**
-   * Makes a close of the client wait for the release. Throws if the acquisition is lost.
+   * Makes the client's `close` wait for the release. Throws if the lock has been lost.
    * @param {Held} held
    */
   static beginSection(held) {
@@ -109,7 +109,7 @@ class Held {
   }
 
   /**
-   * Lets a close of the client go on without the release.
+   * Lets the client's `close` proceed without waiting for the release.
    * @param {Held} held
    */
   static endSection(held) {
@@ -117,7 +117,7 @@ class Held {
   }
 
   /**
-   * Returns what the end of a critical section must wait for after the release, if anything.
+   * Returns the promise, if any, that a critical section must await after the release.
    * @param {Held} held
    */
   static sent(held) {
@@ -125,7 +125,7 @@ class Held {
   }
 
   /**
-   * Whether the end of a successful critical section must confirm the acquisition.
+   * Whether a successful critical section must confirm the acquisition before it ends.
    * @param {Held} held
    */
   static needsConfirmation(held) {
@@ -133,8 +133,7 @@ class Held {
   }
 
   /**
-   * Confirms the acquisition after the work of its critical section has succeeded. The release reports a loss, so this
-   * does not.
+   * Confirms the acquisition after its critical section has succeeded. Reporting a loss is left to the release.
    * @param {Held} held
    */
   static async confirmEnd(held) {
@@ -181,8 +180,8 @@ class Held {
   }
 
   /**
-   * Like `check`, before a step of the library, which does not count as a read by the program. If the acquisition is
-   * suspended, it returns the function that confirms it.
+   * Like `check`, but for the library's own steps, so it does not count as a read by the application. If the
+   * acquisition is suspended, returns a function that confirms it.
    */
   [CHECK_STEP]() {
     this.#checkNotLost();
@@ -205,7 +204,7 @@ class Held {
 
   release() {
     if (this.#isReleased) return;
-    // If this call overflows the stack, the lock is still held, and the program can release it again.
+    // If this call overflows the stack, the lock is still held, and the application can release it again.
     const ending = this.#client.release(this.#key, this.#isSection);
     this.#isReleased = true;
     if (ending) {
@@ -302,7 +301,7 @@ class Lock extends Held {
     const confirm = this[CHECK_STEP]();
     if (confirm) await confirm();
     const operation = typed(() => this.#client.transfer(this.#key, options.within));
-    // The operation has the lock, so this only ends the acquisition.
+    // The operation now owns the lock, so this only ends the acquisition.
     this.release();
     return await wait(() => operation);
   }

@@ -1,4 +1,4 @@
-// Runs the program's revoke hook, for one lock at a time.
+// Runs the application's revoke hook, for one lock at a time.
 'use strict';
 
 const { AsyncLocalStorage } = require('node:async_hooks');
@@ -11,7 +11,7 @@ const { wait } = require('./waiting.js');
 
 class Hook {
   /**
-   * Marks the code that a run of the hook has started.
+   * Identifies code that was started by a call to the hook.
    * @type {AsyncLocalStorage<Revoked>}
    */
   #context = new AsyncLocalStorage();
@@ -19,7 +19,7 @@ class Hook {
   #running = null;
 
   /**
-   * Serves the client until it is closed.
+   * Handles the client's revokes until it is closed.
    * @param {Client} client
    * @param {OnRevoke} hook
    */
@@ -27,7 +27,9 @@ class Hook {
     void this.#serve(client, hook);
   }
 
-  /** Throws if the running hook is the caller. Its call could wait for a lock that waits for the hook. */
+  /**
+   * Throws if called from the running hook, which could otherwise wait for a lock that is itself waiting for the hook.
+   */
   refuseInside() {
     if (this.#running && this.#context.getStore() === this.#running) {
       throw new InvalidArgumentError(

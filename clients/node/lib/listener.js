@@ -1,4 +1,4 @@
-// Passes the acquisitions and state changes of a client to the program's listener (C15).
+// Delivers a client's acquisitions and state changes to the application's listener (C15).
 'use strict';
 
 const { performance } = require('node:perf_hooks');
@@ -9,15 +9,15 @@ const { wait } = require('./waiting.js');
 
 /** @import * as api from '../index.js' */
 
-/** Shortest time between two reports of a listener's failure. */
+/** Minimum interval between reports of listener failures. */
 const FAILURE_INTERVAL_MS = 60_000;
-/** Longest wait of a close for the listener. */
+/** How long `close` waits for the listener at most. */
 const CLOSE_WAIT_MS = 1000;
-/** The method of the listener of otel.js, which can belong to a separate copy of this package. */
+/** A method on the listener from otel.js, which may come from a separate copy of this package. */
 const ATTACH = Symbol.for('plumeria.attach');
 
 /**
- * The delivery of each native client that has a listener.
+ * The `Delivery` for each native client that has a listener.
  * @type {WeakMap<object, Delivery>}
  */
 const deliveries = new WeakMap();
@@ -29,7 +29,7 @@ class Delivery {
   #nextReport = 0;
 
   /**
-   * Follows the client until it is closed.
+   * Delivers the client's events until it is closed.
    * @param {import('./native.js').Client} client
    * @param {api.Listener} listener
    * @param {import('./events.js').SessionEvents} events
@@ -44,18 +44,19 @@ class Delivery {
   async #follow(client) {
     const detach = Reflect.get(this.#listener, ATTACH)?.(client);
     while (await wait(() => client.untilObserved(), undefined, false)) {
-      // So `connect` returns before the first event, and a listener that causes events starves no timer.
+      // Yield, so that `connect` returns before the first event, and a listener that causes events cannot starve
+      // timers.
       await nextTurn();
       for (const event of client.takeObserved()) {
         const delivered = this.#shielded(() => this.#listener(event));
-        // An export must find no event between the queue and its metrics.
+        // A metrics export must not see events that have left the queue but have not been recorded yet.
         if (!detach) await delivered;
       }
     }
     detach?.();
   }
 
-  /** Waits for the last event of a closed client. */
+  /** Waits until a closed client's last event has been delivered. */
   async finish() {
     let timer;
     await Promise.race([this.#ended, new Promise((resume) => (timer = setTimeout(resume, CLOSE_WAIT_MS)))]);
@@ -90,7 +91,7 @@ class Delivery {
 }
 
 /**
- * Runs a call that the cache has not served.
+ * Runs a call that missed the cache.
  * @template T
  * @param {object} client
  * @param {string} name

@@ -1,16 +1,21 @@
-// The native module, which the directory src defines. Times are in ms.
+// Types for the native module, which is implemented in the `src` directory. Times are in ms.
 
 import type { ClientState, LockMode, LockState, LossReason, Party, SemaphoreState, StateEvent, UseEvent, WatchEvent } from '../index.js';
 
 declare const result: unique symbol;
 
-/** Key of a call that can wait, for `Operations`. */
+/** The key that identifies a potentially waiting call in `Operations`. */
 export type Operation<T> = number & { [result]?: T };
 
-/** A manual guard, a callback, a callback that a lost one of the same lock awaits, or one that it may await. */
+/**
+ * In order: a manual guard, a callback, a callback that a stale callback for the same lock is awaiting, or one that it
+ * may be awaiting.
+ */
 export type Purpose = 0 | 1 | 2 | 3;
 
-/** By the program, by the library before one of its steps, or at the end of a critical section. */
+/**
+ * Who is confirming, in order: the application, the library before one of its steps, or the end of a critical section.
+ */
 export type Confirmation = 0 | 1 | 2;
 
 export class Operations {
@@ -143,7 +148,7 @@ export class Client {
   exit(): void;
 }
 
-/** Removes the entry at a position of a lock's holders or waiters, or inserts `entry` there. */
+/** Removes the entry at a position in a lock's holders or waiters, or inserts `entry` there. */
 export interface Splice {
   list: 'holders' | 'waiters';
   at: number;

@@ -1,11 +1,11 @@
-// Loads the native module. native.d.ts declares it.
+// Loads the native module, which is declared in native.d.ts.
 'use strict';
 
-/** Returns the suffix of the package that has the native module for this process. */
+/** Returns the suffix of the package that contains the native module for this platform. */
 function platform() {
   const name = `${process.platform}-${process.arch}`;
   if (process.platform !== 'linux') return name;
-  // The file is quicker than a diagnostic report, which can wait for a name server.
+  // Reading the file is faster than generating a diagnostic report, which can block on DNS.
   try {
     const libraries = require('node:fs').readFileSync('/proc/self/maps', 'latin1');
     return /\/ld-musl-|-musl\/libc\.so/.test(libraries) ? `${name}-musl` : `${name}-gnu`;
@@ -14,7 +14,7 @@ function platform() {
   }
 }
 
-// Bundlers follow only literal names, and accept a missing module only inside a `try`.
+// Bundlers only resolve literal module names, and only tolerate a missing module inside a `try`.
 function load() {
   const name = platform();
   let cause;

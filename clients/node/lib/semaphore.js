@@ -1,4 +1,4 @@
-// Semaphores. index.d.ts describes the class.
+// Semaphores. The class is documented in index.d.ts.
 'use strict';
 
 const { RULES, checkOptions, optionsAndCallback, rejectCallback } = require('./arguments.js');

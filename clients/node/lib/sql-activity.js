@@ -1,4 +1,4 @@
-// Finds a fenced block that has not used its transaction. spec/fence.sql describes the method.
+// Detects a fenced callback that did not use its transaction. spec/fence.sql describes the method.
 'use strict';
 
 const { performance } = require('node:perf_hooks');
@@ -7,11 +7,14 @@ const SQL = require('./sql-statements.js');
 
 /** @import { Session, Steps } from './sql-transaction.js' */
 
-/** Unless its client is strict, a block is examined only among the first ones of the process, and then once in each interval. */
+/**
+ * Unless the client is strict, only the process's first `FIRST` fenced transactions are examined, and then one in every
+ * `INTERVAL`.
+ */
 const [FIRST, INTERVAL] = [100, 101];
-/** Shortest time between two warnings about one lock, and most locks whose warning the process remembers. */
+/** Minimum interval between warnings about the same lock, and the maximum number of locks to remember warnings for. */
 const [WARNING_INTERVAL_MS, WARNED_MAX] = [60_000, 1000];
-/** Properties of `Held`, which can belong to a separate copy of this package. */
+/** Properties of `Held`, which may come from a separate copy of this package. */
 const [REPORTER, ALLOWED] = [Symbol.for('plumeria.reporter'), Symbol.for('plumeria.allowed')];
 
 let blocks = 0;
@@ -19,7 +22,7 @@ let blocks = 0;
 const nextWarnings = new Map();
 
 /**
- * Runs the program's callback and the check of the tag, and returns the callback's result.
+ * Runs the application's callback and then the tag check, and returns the callback's result.
  * @param {Session} session
  * @param {{ name: string }[]} locks
  * @param {(check: string) => Steps} checked Runs the callback and then this check. Returns the result and the check's rows.
@@ -41,7 +44,7 @@ function* examined({ dialect, run, isInTest }, locks, checked) {
   const before = countIn(yield run(SQL.mysql.activity));
   const { result } = yield* checked(SQL.mysql.check);
   const after = countIn(yield run(SQL.mysql.activity));
-  // MySQL also counts the check of the tag and the second query of the activity.
+  // MySQL also counts the tag check and the second activity query.
   if (after === before + 2) reportUnused(held.name, reporter);
   return result;
 }
@@ -53,22 +56,22 @@ function* examined({ dialect, run, isInTest }, locks, checked) {
  */
 function selectsNextBlock(dialect, isInTest, isStrict) {
   blocks++;
-  // In SQLite, no other connection can write during the block.
+  // In SQLite, no other connection can write during the transaction.
   if (dialect === 'sqlite') return false;
-  // PostgreSQL counts a table only once, and the test may have used it.
+  // PostgreSQL counts each table only once, and the test may already have used it.
   if (isInTest && dialect === 'postgresql') return false;
   return isStrict || blocks <= FIRST || blocks % INTERVAL === 0;
 }
 
 /** @param {object} held */
 function mayUseNoTable(held) {
-  // A revoke hook often has nothing to write, and cannot declare that.
+  // A revoke hook often has nothing to write, and has no way to declare that.
   const isOfHook = 'keepsShared' in held;
   return isOfHook || Reflect.get(held, ALLOWED)?.includes('no-table');
 }
 
 /**
- * Throws for a strict client. Otherwise it warns, unless this lock has had a recent warning.
+ * Throws if the client is strict. Otherwise warns, unless there was a recent warning about this lock.
  * @param {string} name
  * @param {import('./events.js').SessionEvents | undefined} reporter
  */
@@ -85,7 +88,7 @@ function reportUnused(name, reporter) {
 }
 
 /**
- * A proxy can hide the counter. The result is then NaN, which equals nothing.
+ * A proxy can hide the counter, in which case this returns NaN, which never compares equal.
  * @param {object[]} rows
  */
 function countIn([row = {}]) {

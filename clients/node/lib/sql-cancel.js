@@ -1,14 +1,16 @@
-// Ends the statements of a failed block. The rollback would otherwise wait for them, and the call would keep its lock.
+// Cancels the statements of a failed fenced callback. Otherwise, the rollback would wait for them with the lock held.
 'use strict';
 
 const { setTimeout: sleep } = require('node:timers/promises');
 
-/** Short statements end before the first cancellation, which needs a connection. The limit is for all others. */
+/**
+ * Short statements finish before the first cancel request, which needs a new connection. The limit applies to the rest.
+ */
 const [POLL_MS, CANCEL_INTERVAL_MS, LIMIT_MS] = [5, 100, 1000];
 const ignore = () => {};
 
 /**
- * Returns whether the statements have ended. It awaits each cancellation, which could otherwise hit a later statement.
+ * Returns whether the statements have finished. Each cancellation is awaited, so that it cannot hit a later statement.
  * @type {(isBusy: () => unknown, cancel: () => unknown) => Promise<boolean>}
  */
 async function cancelWhile(isBusy, cancel) {
@@ -25,25 +27,25 @@ async function cancelWhile(isBusy, cancel) {
 }
 
 /**
- * Ends the running statements of a connection.
- * @param {any} connection Of pg or mysql2. It is closed if it stays busy, as with an open cursor.
+ * Cancels a connection's running statements.
+ * @param {any} connection A pg or mysql2 connection. It is closed if it stays busy, as it does with an open cursor.
  */
 async function cancelOn(connection) {
   const wire = connection?.connection ?? connection;
-  // `readyForQuery` is a property of pg, and `_command` one of mysql2.
+  // `readyForQuery` is from pg, and `_command` is from mysql2.
   const isBusy = () => (connection?.readyForQuery === false || wire?._command) && wire.stream?.destroyed === false;
   let request;
   const hasEnded = await cancelWhile(isBusy, () => {
-    // Only pg has a request for the cancellation. With mysql2, the call just waits.
+    // Only pg supports cancel requests. With mysql2, we just wait.
     request = connection.processID && cancelInPg(connection);
     return request;
   });
 
-  // The request has the connection's key in plain text, so a TLS connection must not outlive it.
+  // The request contains the connection's key in plain text, so a TLS connection must not be reused afterwards.
   const isReusable = hasEnded && !(request && wire.stream.encrypted);
   if (isReusable || wire.stream.destroyed) return;
 
-  // An error event makes each pool drop the connection.
+  // Every pool drops a connection that emits an error event.
   connection.on('error', ignore);
   const reason = 'the connection was closed because the fenced callback failed while a statement was running';
   await new Promise((closed) => wire.stream.destroy(new Error(reason)).once('close', closed));
@@ -55,7 +57,7 @@ async function cancelOn(connection) {
  */
 function cancelInPg(client) {
   const query = client._getActiveQuery ? client._getActiveQuery() : client.activeQuery;
-  // The error of a stream without a listener would end the process. `off` avoids a duplicate after an earlier request.
+  // An unhandled stream error would crash the process. `off` avoids a duplicate listener after an earlier request.
   query?.off?.('error', ignore).on('error', ignore);
 
   const request = new client.connection.constructor();

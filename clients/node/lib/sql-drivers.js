@@ -1,4 +1,4 @@
-// What differs between pg, mysql2 and better-sqlite3. This file imports none of them, so their types are `any`.
+// Abstracts over pg, mysql2 and better-sqlite3. This file imports none of them, so their types are `any`.
 'use strict';
 
 const { IN_FAILED_TRANSACTION, unsafe } = require('./sql-errors.js');
@@ -9,15 +9,16 @@ const { requireSupported } = require('./sql-versions.js');
  * @typedef {object} Driver
  * @property {import('../sql.js').Adapter<unknown>['dialect']} dialect
  * @property {(statement: string, values?: unknown[]) => any} run
- * @property {(transaction: () => Promise<unknown>) => Promise<unknown>} own Refuses a connection with an open
- *   transaction. Otherwise it calls its argument, and leaves the connection as it was, or closed.
+ * @property {(transaction: () => Promise<unknown>) => Promise<unknown>} own Rejects a connection with an open
+ *   transaction. Otherwise calls its argument, and then leaves the connection either as it was or closed.
  */
 
 /** MySQL's ER_CANT_CHANGE_TX_CHARACTERISTICS. */
 const TRANSACTION_IS_OPEN = 1568;
 
 /**
- * Returns a connection of a pool or of Knex, and the function that gives it back. A connection stands for itself.
+ * Borrows a connection from a pool or from Knex, and returns it with a function that gives it back. A plain connection
+ * is returned as is.
  * @param {any} source
  * @returns {Promise<[any, () => unknown]>}
  */
@@ -33,7 +34,7 @@ async function borrow(source) {
   return [connection, () => connection.release()];
 }
 
-/** The view with promises of each object of mysql2. It stays the same, so that it can identify a connection. */
+/** Caches the promise wrapper for each mysql2 object, so that the wrapper can be used to identify a connection. */
 const views = new WeakMap();
 
 /** @param {any} db */
@@ -63,7 +64,7 @@ function postgresql(client) {
   /** @type {Driver['run']} */
   const run = async (statement, values) => (await client.query(statement, values)).rows;
   const hasTransaction = async () => {
-    // Older versions of pg lack the status, and it lags after an error.
+    // Older versions of pg do not report the status, and it is out of date after an error.
     if (client.getTransactionStatus?.() === 'I') return false;
     try {
       return (await run('SELECT 1 WHERE now() <> statement_timestamp()')).length > 0;
@@ -74,7 +75,7 @@ function postgresql(client) {
   };
   /** @type {Driver['own']} */
   const own = async (transaction) => {
-    // Without a listener, the loss of the connection would end the process. The next statement fails instead.
+    // Without a listener, losing the connection would crash the process. With one, the next statement fails instead.
     const ignore = () => {};
     client.on('error', ignore);
     try {

@@ -1,4 +1,4 @@
-// The errors of the SQL fence. sql.d.ts describes the classes.
+// The SQL fence's errors. The classes are documented in sql.d.ts.
 'use strict';
 
 const { PlumeriaError } = require('./errors.js');
@@ -13,7 +13,7 @@ class UnsafeTransactionError extends PlumeriaError {
 }
 UnsafeTransactionError.prototype.name = 'UnsafeTransactionError';
 
-/** PostgreSQL's SQLSTATE for each statement after a failed one. */
+/** PostgreSQL's SQLSTATE for any statement that follows a failed one. */
 const IN_FAILED_TRANSACTION = '25P02';
 
 const MESSAGES = {
@@ -59,11 +59,11 @@ function unsafe(reason, options) {
   return new UnsafeTransactionError(MESSAGES[reason], options);
 }
 
-/** Properties in which ORMs keep the driver's error, and most levels of them. */
+/** The properties in which ORMs wrap the driver's error, and the maximum nesting depth. */
 const [WRAPPERS, DEPTH_MAX] = [['cause', 'driverError', 'original', 'meta', 'driverAdapterError'], 5];
 
 /**
- * Whether the database's error has one of these SQLSTATEs or numbers of MySQL.
+ * Whether the database error has one of these SQLSTATEs or MySQL error numbers.
  * @param {any} error
  * @param {string[]} codes
  * @returns {boolean}

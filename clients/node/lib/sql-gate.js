@@ -1,7 +1,8 @@
 // Decides whether a statement may still use a fenced transaction.
 //
-// A statement after the end of the transaction would commit without a fence, or join the transaction of the connection's
-// next user. So the adapter of each library asks the gate at the point where the library accepts a statement.
+// A statement sent after the transaction has ended would commit without a fence, or join the transaction of the
+// connection's next user. Each library's adapter therefore consults the gate at the point where the library accepts a
+// statement.
 'use strict';
 
 const { setImmediate } = require('node:timers/promises');
@@ -9,19 +10,19 @@ const { unsafe } = require('./sql-errors.js');
 const { enclosing, openCalls } = require('./transactions.js');
 
 class Gate {
-  /** Whether the program's callback runs, or is still to come. */
+  /** Whether the application's callback is running or has yet to start. */
   isOpen = true;
-  /** Whether the callback has failed, so that its statements are cancelled. */
+  /** Whether the callback has failed, in which case its statements are cancelled. */
   hasThrown = false;
   /** Whether the library may have begun to commit or roll back, or has lost the connection. */
   isOver = false;
-  /** @type {unknown} The library's error, if the transaction has failed under a running callback. */
+  /** @type {unknown} The library's error, if the transaction failed while the callback was running. */
   failure;
-  /** @type {Set<() => unknown>} Each function ends statements or a stream after a failure of the callback. */
+  /** @type {Set<() => unknown>} Functions that cancel statements or a stream if the callback fails. */
   cancellations = new Set();
-  /** @type {Set<Promise<unknown>>} The calls of `admit` that are under way. */
+  /** @type {Set<Promise<unknown>>} The `admit` calls in progress. */
   #running = new Set();
-  /** The context of the statements of the fence, and of those of the library itself. */
+  /** The async context for statements issued by the fence or by the library itself. */
   #own = openCalls();
 
   /** @param {any} source The pool or connection. */
@@ -29,7 +30,7 @@ class Gate {
     this.source = source;
   }
 
-  /** Whether the calling code belongs to the fence or the library, and not to the program's callback. */
+  /** Whether the caller is the fence or the library, as opposed to the application's callback. */
   get isOwn() {
     return enclosing.getStore() === this.#own;
   }
@@ -38,12 +39,12 @@ class Gate {
     return !this.isOver && (this.isOpen || this.isOwn);
   }
 
-  /** The error of a statement that the gate does not admit. */
+  /** Returns the error for a statement that the gate rejects. */
   refusal() {
     return this.failure ?? unsafe('late');
   }
 
-  /** Leaves the transaction to the library's commit or rollback, also if no callback has run. */
+  /** Hands the transaction over to the library to commit or roll back, even if no callback has run. */
   close() {
     this.isOpen = false;
     this.isOver = true;
@@ -64,7 +65,7 @@ class Gate {
   }
 
   /**
-   * Runs an operation that may send its statements later. The end of the callback waits for it.
+   * Runs an operation that may send its statements later. `runCallback` waits for it before returning.
    * @param {() => unknown} operation
    */
   async admit(operation) {
@@ -79,7 +80,7 @@ class Gate {
     try {
       return await enclosing.run([...this.#own, this], async () => await callback()).finally(() => (this.isOpen = false));
     } catch (error) {
-      // A library needs some microtasks to pass an admitted statement to its driver.
+      // Libraries need a few microtasks to pass an admitted statement to their driver.
       await setImmediate();
       this.hasThrown = true;
       await Promise.allSettled([...this.cancellations].map(async (cancel) => await cancel()));

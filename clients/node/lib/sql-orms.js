@@ -1,4 +1,4 @@
-// The adapters of Prisma, TypeORM, Sequelize and Kysely. It imports none of them, so their types are `any`.
+// Adapters for Prisma, TypeORM, Sequelize and Kysely. This file imports none of them, so their types are `any`.
 'use strict';
 
 const { InvalidArgumentError } = require('./errors.js');
@@ -9,22 +9,23 @@ const { requireInternals } = require('./sql-versions.js');
 
 /** @import { Gate } from './sql-gate.js' */
 /**
- * `resultOf` gets what the program's callback has returned, before it is awaited.
+ * `resultOf` receives the return value of the application's callback before it is awaited.
  * @typedef {import('../sql.js').Adapter<any> & { resultOf?: (returned: unknown) => unknown }} Adapter
  */
 
 /**
- * By the name that an ORM gives a database. With SQLite, they share one connection between transactions.
+ * Keyed by the ORM's name for the database. SQLite is omitted because ORMs share one SQLite connection between
+ * transactions.
  * @type {Record<string, Adapter['dialect']>}
  */
 const DIALECTS = { postgres: 'postgresql', postgresql: 'postgresql', mysql: 'mysql', mariadb: 'mysql' };
-/** An error number of MySQL. */
+/** A MySQL error number. */
 const CANNOT_PREPARE = '1295';
-/** A plugin of Kysely that changes nothing. */
+/** A no-op Kysely plugin. */
 const NO_PLUGIN = { transformQuery: (/** @type {any} */ { node }) => node, transformResult: (/** @type {any} */ { result }) => result };
 
 /**
- * Returns undefined for any other object.
+ * Returns the adapter for a supported ORM, or undefined for any other object.
  * @param {any} db
  * @param {Gate} gate
  * @returns {Adapter | undefined}
@@ -36,16 +37,16 @@ function adapterOfOrm(db, gate) {
   if (db?.getQueryInterface) return sequelize(db, gate);
   if (db?.selectFrom) return kysely(db, gate);
   if (!(db?.unsafe && db.begin)) return undefined;
-  // postgres.js has no property with its version. `reserve` is from 3.4.0, and `begin` sets `onclose` from 3.4.2 to 4.
+  // postgres.js does not expose its version. `reserve` was added in 3.4.0, and `begin` sets `onclose` from 3.4.2 to 4.
   if (!db.reserve || (/onexecute/.test(db.begin) && !/onclose/.test(db.begin))) throw unsafe('oldPostgresJs');
   return postgresJs(db, gate);
 }
 
 /** @param {any} db */
 function isTransactionOfOrm(db) {
-  // A transaction of Prisma looks like its client, but cannot connect.
+  // A Prisma transaction looks like a Prisma client, but cannot connect.
   if (db?.$queryRawUnsafe) return !db.$connect;
-  // These are properties of postgres.js, Sequelize and TypeORM, in this order.
+  // These properties identify postgres.js, Sequelize and TypeORM, respectively.
   return db?.savepoint || db?.LOCK || db?.queryRunner?.isTransactionActive;
 }
 
@@ -76,7 +77,8 @@ function prisma(db, gate) {
     },
     async run(tx, statement, values) {
       const result = await runInPrisma(tx, statement, values);
-      // An extension that replaces `$transaction` can begin it on another client. The fence's first statement shows that.
+      // An extension that replaces `$transaction` may begin it on another client, which the fence's first statement
+      // reveals.
       requireInternals('Prisma', hasGuard);
       return result;
     },
@@ -84,10 +86,10 @@ function prisma(db, gate) {
 }
 
 /**
- * When an extension such as our guard awaits a query of `tx`, Prisma moves it from any other transaction back into that
- * of `tx`. The query would silently miss what the other one has set up, such as a tenant. The guard sees only a batch
- * of the extension right before it, so this client extension checks each query before Prisma can move it.
- * The fence's own statements need no such setup, and are exempt.
+ * When an extension such as our guard awaits a query created by `tx`, Prisma moves the query out of any other
+ * transaction and back into `tx`. It would then silently miss whatever the other transaction has set up, such as a
+ * tenant. The guard only sees batches from the extension directly before it, so this client extension checks each query
+ * before Prisma can move it. The fence's own statements need no such setup, and are exempt.
  * @param {Gate} gate
  */
 function rejectOtherTransactions(gate) {
@@ -96,13 +98,13 @@ function rejectOtherTransactions(gate) {
   /** @type {(requested: any, own: any) => boolean} */
   const canRunIn = ({ kind, id, index }, own) => {
     if (kind !== 'batch') return id === own.id;
-    // A query misses nothing if all earlier ones in its batch move with it.
+    // A query misses no setup if all earlier queries in its batch move with it.
     if (index > (leading.get(id) ?? 0)) return false;
     leading.set(id, index + 1);
     return true;
   };
   return {
-    /** @type {(this: any, own: unknown, ...rest: unknown[]) => unknown} Makes `tx`, also for a nested transaction. */
+    /** @type {(this: any, own: unknown, ...rest: unknown[]) => unknown} Creates `tx`, including nested ones. */
     _createItxClient(own, ...rest) {
       const tx = this._originalClient._createItxClient.call(this, own, ...rest);
       const createQuery = tx._createPrismaPromise;
@@ -137,7 +139,7 @@ const typeorm = (db, gate) => ({
       for (const key of ['query', 'stream', 'startTransaction', 'commitTransaction', 'rollbackTransaction']) {
         const method = runner[key].bind(runner);
         runner[key] = async (/** @type {unknown[]} */ ...all) => {
-          // TypeORM and its subscribers use the same methods at the end of the transaction.
+          // TypeORM and its subscribers call the same methods when the transaction ends.
           if (gate.isOwn) return await method(...all);
           if (gate.isOpen && key === 'commitTransaction' && runner.transactionDepth === 1) throw unsafe('commit');
           return await gate.admit(() => method(...all));
@@ -158,7 +160,7 @@ const typeorm = (db, gate) => ({
 });
 
 /**
- * Sequelize refuses each statement of a transaction or savepoint that has the property `finished`.
+ * Sequelize rejects all statements on a transaction or savepoint whose `finished` property is set.
  * @type {(transaction: any, gate: Gate) => unknown}
  */
 function guardSequelize(transaction, gate) {
@@ -170,13 +172,14 @@ function guardSequelize(transaction, gate) {
 
 /** @type {(transaction: any, gate: Gate) => void} */
 function guardSavepoints({ savepoints }, gate) {
-  // Sequelize 7 keeps the state of a transaction private.
+  // Sequelize 7 keeps a transaction's state private.
   requireInternals('Sequelize', savepoints);
   savepoints.push = (/** @type {unknown} */ inner) => Array.prototype.push.call(savepoints, guardSequelize(inner, gate));
 }
 
 /**
- * The promises of Sequelize 5 lose the context that tells the gate who asks. So the program gets an object of its own.
+ * Sequelize 5's promises lose the async context that tells the gate who is calling, so the application gets a separate
+ * object.
  * @type {(transaction: any, gate: Gate) => unknown}
  */
 function viewOfSequelize5(transaction, gate) {
@@ -194,11 +197,11 @@ const sequelize = (db, gate) => ({
       const cancel = () => cancelOn(transaction.connection);
       gate.cancellations.add(cancel);
       transaction.commit = function () {
-        // In Sequelize 5, only the program's view in `this` refuses a late call.
+        // In Sequelize 5, only the application's view, which is `this`, rejects a late call.
         return gate.isOpen ? Promise.reject(unsafe('commit')) : commit.call(this);
       };
       transaction.rollback = function () {
-        // A rollback passes the connection to its next user.
+        // A rollback hands the connection to its next user.
         if (gate.isOpen) gate.cancellations.delete(cancel);
         return rollback.call(this);
       };
@@ -206,7 +209,7 @@ const sequelize = (db, gate) => ({
       return body(isVersion5 ? viewOfSequelize5(transaction, gate) : guardSequelize(transaction, gate));
     }),
   run(tx, statement, values) {
-    // In Sequelize 5, `tx` is the program's view, which would refuse the fence's statements after the callback.
+    // In Sequelize 5, `tx` is the application's view, which would reject the fence's statements after the callback.
     const transaction = db.Sequelize.Promise ? Object.getPrototypeOf(tx) : tx;
     const parameters = DIALECTS[db.getDialect()] === 'mysql' ? { replacements: values } : { bind: values };
     const options = { transaction, ...(values.length > 0 && parameters) };
@@ -218,19 +221,19 @@ const sequelize = (db, gate) => ({
 /** @type {(db: any, gate: Gate) => Adapter} */
 function kysely(db, gate) {
   requireInternals('Kysely', db.getExecutor?.().withConnectionProvider);
-  // The application's plugins could rename the columns of the fence.
+  // The application's plugins could rename the fence's columns.
   const plain = db.withoutPlugins();
-  // The placeholder and the quotes of a compiled statement show the dialect.
+  // Infer the dialect from the placeholder and the quoting in a compiled statement.
   const { sql, query } = plain.selectNoFrom((/** @type {any} */ builder) => builder.val(0).as('a')).compile();
   return {
     dialect: dialectOf(sql.includes('$1') ? 'postgres' : sql.includes('`') ? 'mysql' : 'this dialect'),
     transaction(body, { isolationLevel }) {
-      // The plugin gives this transaction an executor of its own.
+      // Adding a plugin gives this transaction its own executor.
       const own = db.withPlugin(NO_PLUGIN);
       const executor = own.getExecutor();
       const withProvider = executor.withConnectionProvider.bind(executor);
       let hasGuard = false;
-      // A statement waits in the provider for the earlier ones, and a rollback can overtake it.
+      // Statements queue in the provider behind earlier ones, where a rollback can overtake them.
       executor.withConnectionProvider = (/** @type {any} */ provider) => {
         hasGuard = true;
         return withProvider({
@@ -243,7 +246,7 @@ function kysely(db, gate) {
       const work = async (/** @type {unknown} */ tx) => {
         // A wrapper can begin the transaction with another executor.
         requireInternals('Kysely', hasGuard);
-        // Kysely omits the rollback after some of its errors, even if they belong to another transaction.
+        // Kysely skips the rollback after some of its own errors, even if they come from another transaction.
         return await body(tx).catch(() => Promise.reject(new Error('the callback failed')));
       };
       return (isolationLevel ? own.transaction().setIsolationLevel(isolationLevel) : own.transaction()).execute(work);
@@ -256,7 +259,7 @@ function kysely(db, gate) {
 }
 
 /**
- * A stream keeps the connection until its reader ends, so a failed block takes the connection back.
+ * A stream holds on to the connection until its reader finishes, so take the connection back if the callback fails.
  * @type {(connection: any, consumer: (connection: unknown) => any, gate: Gate) => Promise<unknown>}
  */
 const lendKysely = (connection, consumer, gate) => new Promise((resolve, reject) => {

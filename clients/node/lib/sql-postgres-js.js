@@ -1,7 +1,7 @@
-// The adapter of postgres.js. It does not import the library, so its types are `any`.
+// The adapter for postgres.js. This file does not import the library, so its types are `any`.
 //
-// In version 3, a transaction sends to its connection even after the pool has reconnected it for another user. That also
-// holds for the library's own COMMIT and ROLLBACK, which follow when a callback settles.
+// In version 3, a transaction keeps using its connection even after the pool has reconnected it for another user. This
+// includes the COMMIT or ROLLBACK that the library itself sends when a callback settles.
 'use strict';
 
 const { readFile } = require('node:fs/promises');
@@ -10,7 +10,7 @@ const { requireInternals } = require('./sql-versions.js');
 
 /** @import { Gate } from './sql-gate.js' */
 
-/** Codes with which a statement reports the loss of its connection, before the transaction does. */
+/** Error codes with which a statement reports a lost connection, before the transaction does. */
 const LOST = ['CONNECTION_CLOSED', 'CONNECTION_DESTROYED', 'ECONNRESET', 'EPIPE', 'ETIMEDOUT'];
 
 /** @type {(db: any, gate: Gate) => import('./sql-orms.js').Adapter} */
@@ -28,14 +28,14 @@ const postgresJs = (db, gate) => ({
         request = query.canceller ? query.canceller(query) : query.cancel();
         return request;
       });
-      // The connection stays in the pool, where a slow request would hit its next user.
+      // The connection stays in the pool, where a slow cancel request would hit its next user.
       await request;
     });
     /** @param {unknown} callback */
     const begin = (callback) =>
       db.begin(isolationLevel ? `isolation level ${isolationLevel}` : '', callback).catch((/** @type {unknown} */ error) => {
         gate.fail(error);
-        // Version 3 never answers the statements that wait for a lost connection.
+        // Version 3 never settles statements that are waiting for a lost connection.
         for (const query of sent) query.reject(error);
         throw error;
       });
@@ -46,7 +46,7 @@ const postgresJs = (db, gate) => ({
 });
 
 /**
- * postgres.js runs the queries of an array that a callback returns.
+ * If a callback returns an array of queries, postgres.js runs them all.
  * @param {unknown} returned
  */
 function resultOf(returned) {
@@ -75,7 +75,7 @@ function scope(start, work, obstacle) {
 }
 
 /**
- * Sends each call of the function `query[key]` through `around`, also if the function is set or replaced later.
+ * Routes every call to `query[key]` through `around`, even if that function is set or replaced later.
  * @param {any} query
  * @param {string} key
  * @param {(call: () => any, first: any) => unknown} around
@@ -90,9 +90,10 @@ function intercept(query, key, around) {
 }
 
 /**
- * Collects the errors of the program's callbacks for rows. They say nothing about the connection, whatever their code is.
+ * Collects errors thrown by the application's row callbacks. Whatever their code, they say nothing about the
+ * connection.
  * @param {any} query
- * @param {Gate} gate A failure of its block ends the wait for a callback, and thus the cursor.
+ * @param {Gate} gate If the fenced callback fails, we stop waiting for the row callback, which ends the cursor.
  */
 function errorsOfCallbacks(query, gate) {
   const thrown = new WeakSet();
@@ -105,7 +106,7 @@ function errorsOfCallbacks(query, gate) {
     intercept(query, key, (call) => {
       try {
         const returned = call();
-        // This waits for a promise only if the library does.
+        // The promise is only awaited if the library awaits it.
         const then = (/** @type {any[]} */ ...next) => new Promise((resolve, reject) => {
           const cancel = () => reject(gate.refusal());
           if (gate.hasThrown) cancel();
@@ -126,13 +127,13 @@ function errorsOfCallbacks(query, gate) {
  * @param {any} query
  * @param {(query: any) => unknown} handler The library's function that sends a query.
  * @param {Gate} gate
- * @param {Set<any>} sent The queries without an answer.
+ * @param {Set<any>} sent The queries in flight.
  */
 function sendIfAdmitted(query, handler, gate, sent) {
   if (!gate.admits) return query.reject(gate.refusal());
 
   const thrown = errorsOfCallbacks(query, gate);
-  // The iterator of a cursor sets another function for each batch.
+  // A cursor's iterator installs a new function for each batch.
   intercept(query, 'reject', (reject, error) => {
     const isConnectionLost = LOST.includes(error?.code) && !thrown.has(error);
     if (isConnectionLost) gate.fail(error);
@@ -149,7 +150,7 @@ function sendIfAdmitted(query, handler, gate, sent) {
 }
 
 /**
- * The stream of a COPY outlasts its query. If the block fails, this aborts a writable stream and drains a readable one.
+ * A COPY stream outlives its query. If the callback fails, this aborts a writable stream and drains a readable one.
  * @param {any} stream
  * @param {Gate} gate
  */
@@ -158,30 +159,30 @@ function endCopyOnFailure(stream, gate) {
     if (stream.writable) return stream.on('error', () => {}).destroy(gate.refusal());
     return stream.unpipe?.().toArray();
   };
-  // After a failure of the transaction itself, the connection can belong to another user.
+  // If the transaction itself has failed, the connection may already belong to another user.
   const cancel = () => gate.failure ?? end();
 
-  // The gate has already run its cancellations if the block has failed before the stream arrived.
+  // If the callback failed before the stream arrived, the gate has already run its cancellations.
   if (gate.hasThrown) Promise.allSettled([cancel()]);
   gate.cancellations.add(cancel);
   stream.once('close', () => gate.cancellations.delete(cancel));
 }
 
 /**
- * Returns a view of `tx` whose queries ask the gate. They are lazy, so they ask when they start.
+ * Returns a view of `tx` whose queries go through the gate. Queries are lazy, so they are checked when they start.
  * @param {any} tx
  * @param {Gate} gate
- * @param {Set<any>} sent The queries without an answer.
+ * @param {Set<any>} sent The queries in flight.
  * @returns {any}
  */
 function guarded(tx, gate, sent) {
   const { handler } = tx.unsafe('');
-  // The guard replaces this function. Bun.SQL has the same methods as postgres.js, but its queries start without it.
+  // The guard replaces this function. Bun.SQL has the same methods as postgres.js, but its queries bypass the handler.
   requireInternals('postgres.js', typeof handler === 'function');
   /** @param {any} query */
   const send = (query) => sendIfAdmitted(query, handler, gate, sent);
   /**
-   * Makes a query call `start` in place of the library's handler. Other values, such as identifiers, stay as they are.
+   * Makes a query call `start` instead of the library's handler. Other values, such as identifiers, are left unchanged.
    * @type {(made: any, start?: (query: any) => unknown) => unknown}
    */
   const guard = (made, start = send) => {
@@ -199,7 +200,7 @@ function guarded(tx, gate, sent) {
   /** @type {Record<string | symbol, (...all: any[]) => unknown>} */
   const methods = {
     unsafe: (...all) => guard(tx.unsafe(...all)),
-    // The transaction can end while the file is read.
+    // The transaction can end while the file is being read.
     file: (path, ...rest) =>
       guard(tx.file(path, ...rest), (query) =>
         readFile(path, 'utf8').then((text) => send(Object.assign(query, { strings: [text.replace(/^\ufeff/, '')] })), (error) => query.reject(error))),

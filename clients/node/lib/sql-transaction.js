@@ -1,4 +1,4 @@
-// Runs steps in the outermost transaction of a driver or an ORM. It imports none of them, so their types are `any`.
+// Runs steps in a top-level transaction of a driver or ORM. This file imports none of them, so their types are `any`.
 'use strict';
 
 const { isAsyncFunction } = require('node:util').types;
@@ -12,25 +12,25 @@ const { openCalls } = require('./transactions.js');
 
 /** @import { Adapter, FenceOptions } from '../sql.js' */
 /**
- * Steps use `yield` in place of `await`, so that they also run synchronously.
+ * Steps use `yield` instead of `await`, so that they can also run synchronously.
  * @typedef {Generator<unknown, any, any>} Steps
  */
 /**
  * @typedef {object} Session
  * @property {Adapter<unknown>['dialect']} dialect
- * @property {object} [adapter] The program's own adapter.
- * @property {boolean} [isInTest] Whether the transaction is a savepoint in that of a test.
+ * @property {object} [adapter] The application's own adapter.
+ * @property {boolean} [isInTest] Whether the transaction is a savepoint inside a test's transaction.
  * @property {(statement: string, values?: unknown[]) => unknown} run
- * @property {(work: (tx: any) => unknown) => unknown} call Calls the program's code with the transaction.
+ * @property {(work: (tx: any) => unknown) => unknown} call Calls the application's code with the transaction.
  */
 
-/** Connections that a call uses, also if its transaction has not begun yet. */
+/** Connections in use by a call, even if its transaction has not begun yet. */
 const busy = new WeakSet();
-/** The mark of `rolledBack` in testing.js. */
+/** The marker set by `rolledBack` in testing.js. */
 const ROLLED_BACK = Symbol.for('plumeria.rolledBack');
-/** Methods of a connection that run a statement, or end its transaction or its use. */
+/** Connection methods that run a statement, end the transaction or release the connection. */
 const GUARDED_METHODS = ['query', 'execute', 'release', 'commit', 'beginTransaction'];
-/** Begin, commit and rollback in the transaction of a test. */
+/** The equivalents of BEGIN, COMMIT and ROLLBACK inside a test's transaction. */
 const IN_TEST = ['SAVEPOINT', 'RELEASE SAVEPOINT', 'ROLLBACK TO SAVEPOINT'].map((verb) => `${verb} plumeria_test`);
 
 /**
@@ -76,8 +76,9 @@ async function transact(db, options, steps) {
 }
 
 /**
- * Whether a test has passed this object to `rolledBack`, so that a savepoint may stand for the fenced transaction.
- * The mark is the function `release`, which a pool of pg replaces. So it does not apply to the next borrower.
+ * Whether a test has passed this object to `rolledBack`, so that a savepoint may stand in for the fenced transaction.
+ * The marker's value is the `release` function, which a pg pool replaces, so it does not carry over to the next
+ * borrower.
  * @param {any} source
  */
 function isDeclaredByTest(source) {
@@ -85,15 +86,15 @@ function isDeclaredByTest(source) {
 }
 
 /**
- * Runs the steps in a transaction of the adapter, and returns their result.
+ * Runs the steps in a transaction opened by the adapter, and returns their result.
  * @param {import('./sql-orms.js').Adapter} adapter
  * @param {Gate} gate
  * @param {FenceOptions} options
  * @param {(session: Session) => Steps} steps
- * @param {{ isOfProgram: boolean, isInTest: boolean }} kind `isOfProgram` is true for the program's own adapter.
+ * @param {{ isOfProgram: boolean, isInTest: boolean }} kind `isOfProgram` is true for an application's adapter.
  */
 async function transactWith(adapter, gate, options, steps, { isOfProgram, isInTest }) {
-  // Only the adapters of this package can transform the result of the callback.
+  // Only this package's adapters can transform the callback's result.
   const { resultOf = (/** @type {unknown} */ returned) => returned } = isOfProgram ? {} : adapter;
   /** @type {(tx: unknown) => Session} */
   const sessionOf = (tx) => ({
@@ -115,7 +116,7 @@ async function transactWith(adapter, gate, options, steps, { isOfProgram, isInTe
   try {
     await gate.runOwn(async () => await adapter.transaction(body, options));
   } finally {
-    // The error of the body takes precedence over a failed rollback. Knex also resolves early after an inner commit.
+    // The body's error takes precedence over a failed rollback. Knex also resolves early after an inner commit.
     await outcome;
   }
   if (!outcome) throw unsafe('notAwaited');
@@ -123,7 +124,7 @@ async function transactWith(adapter, gate, options, steps, { isOfProgram, isInTe
 }
 
 /**
- * Whether the connection has an open transaction. `own` shows that by refusing it.
+ * Whether the connection has an open transaction, which we detect by `own` rejecting it.
  * @param {import('./sql-drivers.js').Driver} driver
  */
 function isOpen(driver) {
@@ -131,7 +132,7 @@ function isOpen(driver) {
 }
 
 /**
- * Stands for the transaction in a test.
+ * Returns an adapter that uses a savepoint instead of a transaction, for tests.
  * @param {unknown} db
  * @param {import('./sql-drivers.js').Driver} driver
  * @returns {Adapter<unknown>}
@@ -155,7 +156,7 @@ function savepointOf(db, { dialect, run }) {
 }
 
 /**
- * Returns the function that begins and commits on the connection. The driver rolls back.
+ * Returns a function that begins and commits a transaction on the connection. Rolling back is left to the driver.
  * @param {any} db
  * @param {any} connection
  * @param {import('./sql-drivers.js').Driver} driver
@@ -169,7 +170,7 @@ function transactionOf(db, connection, { dialect, run }) {
       return await db.transaction((/** @type {any} */ tx) => tx.isCompleted() || body(tx), { connection, isolationLevel });
     }
     if (db.$client) {
-      // Drizzle has no option for the connection of a transaction.
+      // Drizzle has no option for choosing a transaction's connection.
       requireInternals('Drizzle', db.session?.client);
       const session = Object.create(db.session, { client: { value: connection } });
       return await session.transaction(body, isolationLevel && { isolationLevel });
@@ -183,8 +184,8 @@ function transactionOf(db, connection, { dialect, run }) {
 }
 
 /**
- * Returns a view of the connection that refuses statements once the program's callback has settled. A statement that the
- * program has not awaited could otherwise follow the check of the tag, or run without a fence after the rollback.
+ * Returns a view of the connection that rejects statements once the application's callback has settled. Otherwise, a
+ * statement that was not awaited could run after the tag check, or run without a fence after the rollback.
  * @param {any} connection
  * @param {Gate} gate
  */
@@ -195,7 +196,7 @@ function expiring(connection, gate) {
       return (/** @type {any[]} */ ...values) => {
         if (key === 'release') throw unsafe('released');
         const text = values[0]?.text ?? values[0]?.sql;
-        // In MySQL, the start of a transaction commits the open one.
+        // In MySQL, starting a transaction commits the open one.
         if (key === 'commit' || key === 'beginTransaction') throw unsafe('commit');
 
         if (gate.isOpen) {
@@ -225,7 +226,7 @@ async function awaitEach(steps) {
 }
 
 /**
- * A program shares one connection of better-sqlite3. So no other code may run until the transaction has ended.
+ * An application shares a single better-sqlite3 connection, so no other code may run until the transaction has ended.
  * @param {unknown} db
  * @param {any} connection
  * @param {(session: Session) => Steps} makeSteps

@@ -1,6 +1,6 @@
 // The highest supported version of each library whose internals an adapter uses. docs/reference/fences.md lists them.
 //
-// The libraries do not report their versions, so an adapter looks for the internals that it needs.
+// The libraries do not report their versions, so each adapter checks for the internals that it needs.
 'use strict';
 
 const { check } = require('./arguments.js');
@@ -19,7 +19,7 @@ const HIGHEST = {
 };
 
 /**
- * Throws unless the library has what its adapter needs to reject late statements.
+ * Throws unless the library has the internals that its adapter needs to reject late statements.
  * @param {keyof typeof HIGHEST} library
  * @param {unknown} hasInternals
  */

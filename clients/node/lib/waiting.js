@@ -1,4 +1,4 @@
-// Waits for the operations of the native module.
+// Waits for operations in the native module.
 'use strict';
 
 const { addAbortListener } = require('node:events');
@@ -8,7 +8,7 @@ const { LockTimeoutError, typed } = require('./errors.js');
 const { Operations } = require('./native.js');
 
 /**
- * Continues the wait of each operation.
+ * For each operation, the function that resumes its waiter.
  * @type {Map<number, () => void>}
  */
 const resumers = new Map();
@@ -21,8 +21,8 @@ let isAlive = false;
 let isSettling = false;
 
 /**
- * Lets the event loop go only in its next turn, because a loop over a cached lock would switch twice for each
- * acquisition.
+ * Adjusts the keep-alive count. The event loop is only released on its next turn, because a loop over a cached lock
+ * would otherwise toggle it twice per acquisition.
  * @param {1 | -1} change
  */
 function keepAlive(change) {
@@ -41,7 +41,7 @@ function settle() {
 }
 
 /**
- * The steps that each signal runs at its abort. They share one listener, because Node warns of more than ten.
+ * The steps to run when each signal aborts. They share one listener, because Node warns about more than ten.
  * @type {WeakMap<AbortSignal, { steps: Set<() => void>, listener: Disposable }>}
  */
 const groups = new WeakMap();
@@ -72,15 +72,15 @@ function offAbort(signal, step) {
 }
 
 /**
- * Starts an operation and returns its result. The first poll is synchronous, so requests queue in the order of their
- * calls. An abort cancels the operation.
+ * Starts an operation and returns its result. The first poll is synchronous, so requests are queued in call order.
+ * Aborting the signal cancels the operation.
  *
- * All clean-up comes before each poll. So nothing can throw between a grant and its return, and every error leaves the
- * grant in the operation, whose cancellation frees it.
+ * All cleanup happens before each poll, so nothing can throw between receiving a grant and returning it. Any error
+ * leaves the grant in the operation, and cancelling the operation frees it.
  * @template T
  * @param {() => import('./native.js').Operation<T>} start
  * @param {AbortSignal} [signal]
- * @param {boolean} [keepsAlive] Whether the process must wait for the result.
+ * @param {boolean} [keepsAlive] Whether to keep the process alive until there is a result.
  * @returns {Promise<T>}
  */
 async function wait(start, signal, keepsAlive = true) {
@@ -110,7 +110,7 @@ async function wait(start, signal, keepsAlive = true) {
 }
 
 /**
- * Waits for a grant. Returns null if a try finds no room.
+ * Waits for a grant. Returns null if `ifAvailable` is set and the lock or permit is not available.
  * @template T
  * @param {(timeout: number | undefined) => import('./native.js').Operation<T>} start
  * @param {{ ifAvailable?: boolean, timeout?: number, signal?: AbortSignal }} options
@@ -125,7 +125,7 @@ async function waitForGrant(start, options) {
   }
 }
 
-/** Whether a call of the program has not ended. */
+/** Whether any of the application's calls is still in progress. */
 function isBusy() {
   return foreground > 0;
 }

@@ -1,4 +1,4 @@
-// Watches of locks.
+// Lock watches.
 'use strict';
 
 const { typed } = require('./errors.js');
@@ -7,7 +7,7 @@ const { offAbort, onAbort, wait } = require('./waiting.js');
 /** @import * as api from '../index.js' */
 /** @typedef {{ holders: api.Holder[], waiters: api.Waiter[] }} Lists */
 
-/** Reason of the abort with which `return` and `throw` end a wait for the next event. */
+/** The abort reason that `return` and `throw` use to stop waiting for the next event. */
 const LEFT = Symbol('left');
 
 /**
@@ -18,7 +18,7 @@ const LEFT = Symbol('left');
 function watch(client, name, options) {
   const ending = new AbortController();
   const events = follow(client, name, options, ending);
-  // A generator would queue these calls behind a `next` that may wait for ever.
+  // A generator would queue these calls behind a `next` that may wait forever.
   for (const method of /** @type {const} */ (['return', 'throw'])) {
     const end = events[method].bind(events);
     events[method] = (/** @type {void} */ value) => {
@@ -39,7 +39,7 @@ function watch(client, name, options) {
 async function* follow(client, name, { prefix = false, signal }, ending) {
   signal?.throwIfAborted();
   const key = typed(() => client.watch(name, prefix));
-  // The program may never ask for another event.
+  // The application may never ask for another event.
   const abort = () => {
     client.endWatch(key);
     ending.abort(signal?.reason);
@@ -47,7 +47,7 @@ async function* follow(client, name, { prefix = false, signal }, ending) {
   /** @type {Map<string, api.LockState>} */
   const locks = new Map();
   /**
-   * Changes apply to these lists. The application gets copies, so it cannot disturb them by sorting, for example.
+   * Changes are applied to these lists. The application gets copies, so it cannot corrupt them, for example by sorting.
    * @type {Map<string, Lists>}
    */
   const lists = new Map();

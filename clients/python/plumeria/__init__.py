@@ -11,7 +11,8 @@ database from holders that have lost their lock, and `plumeria.testing.Cluster` 
 cluster for your tests.
 """
 
-# First, because on a repeated import it restores the classes in `plumeria.errors`.
+# Imported first, because on a repeated import it restores the classes in
+# `plumeria.errors`.
 from plumeria import _native  # noqa: F401
 from plumeria._async_client import AsyncClient
 from plumeria._async_locks import AsyncHeld, AsyncLock, AsyncLockSet

@@ -1,4 +1,4 @@
-"""The lock objects of `AsyncClient`."""
+"""Lock objects for `AsyncClient`."""
 
 import asyncio
 import contextlib
@@ -31,9 +31,9 @@ if TYPE_CHECKING:
 
 
 # This task and its nearest ancestors, if they have entered a critical section. The
-# native module reads it to find out whether a stale critical section may be waiting for
-# the caller. A stale critical section is an `async with` block that has lost its lock
-# and still runs (C11).
+# native module reads this to find out whether a stale critical section, an `async with`
+# block that has lost its lock but is still running, may be waiting for the caller
+# (C11).
 _section_tasks: ContextVar[tuple[int, ...]] = ContextVar("section_tasks", default=())
 _ANCESTORS_MAX = 16
 _NOT_AWAITED = (
@@ -67,7 +67,7 @@ class AsyncHeld(_native.Held):
 
 
 def current_task() -> int:
-    """Id of the running task. It is 0 outside an event loop."""
+    """Returns the running task's id, or 0 outside an event loop."""
     try:
         return id(asyncio.current_task())
     except RuntimeError:
@@ -84,7 +84,7 @@ def task_of_section() -> int:
 
 
 async def finish(released: Released, error: BaseException | None) -> None:
-    """Waits until a release has left the process. `error` has ended the block."""
+    """Waits until a release has been sent. `error` is what the section raised."""
     if isinstance(error, GeneratorExit):
         # A coroutine that is being closed must not suspend.
         released.wait()
@@ -94,12 +94,13 @@ async def finish(released: Released, error: BaseException | None) -> None:
 
 
 async def _confirm_and_finish(ending: Ending) -> None:
-    """Ends a successful block: waits while its locks are suspended, then releases."""
+    """Ends a successful section: waits while its locks are suspended, then releases."""
     try:
         await confirmed_async(ending.confirm())
     except BaseException as error:
         released = ending.release()
-        # The confirmation's error says why, so a `LockLost` must not replace it.
+        # The confirmation's error explains the cause, so `LockLost` must not replace
+        # it.
         with contextlib.suppress(LockLost):
             await finish(released, error)
         raise
@@ -117,9 +118,9 @@ def _delegate(coroutine: Any) -> Generator[Any, Any, Any]:
 
 
 class _Acquiring(Coroutine[Any, Any, bool]):
-    """The coroutine of `acquire`, except that it has no truth value.
+    """Wraps the coroutine from `acquire` so that it has no truth value.
 
-    A native coroutine is true, so a forgotten `await` would look like a success.
+    A native coroutine is truthy, so a forgotten `await` would look like success.
     """
 
     __slots__ = ("_lock", "_coroutine", "__weakref__")
@@ -133,7 +134,7 @@ class _Acquiring(Coroutine[Any, Any, bool]):
     def __bool__(self) -> bool:
         if self._lock._allowed & TRUTH_VALUE.bit:
             return True
-        # The `repr` of a task tests its coroutine, even before the task has started.
+        # A task's `repr` tests its coroutine for truth, even before the task starts.
         is_asyncio = sys._getframe(1).f_globals.get("__package__") == "asyncio"
         if is_asyncio or inspect.getcoroutinestate(self) != inspect.CORO_CREATED:
             return True
@@ -155,7 +156,7 @@ class _Acquiring(Coroutine[Any, Any, bool]):
     def close(self) -> None:
         self._coroutine.close()
 
-    # Frameworks decide with `inspect.iscoroutine`, and read attributes like `cr_frame`.
+    # Frameworks call `inspect.iscoroutine`, and read attributes such as `cr_frame`.
     @property  # type: ignore[misc]
     def __class__(self) -> type:
         return types.CoroutineType
@@ -165,20 +166,20 @@ class _Acquiring(Coroutine[Any, Any, bool]):
 
 
 class Awaiting[H: _native.Held](_native.Request):
-    """What locks, sets and semaphores for asyncio have in common."""
+    """Base class for asyncio locks, lock sets and semaphores."""
 
     __slots__ = ()
-    # Class of the objects that an acquire fills.
+    # The guard class whose empty instances an acquire fills in.
     _empty: type[H]
     _kind = "lock"
 
     async def _enter(self, task: int, frame: FrameType) -> list[H]:
         """Acquires for the `async with` block in `frame`. Returns each lock's guard.
 
-        The guards are made first, so that `_undo` can release them after any exception.
+        Guards are created up front, so `_undo` can release them after any exception.
         """
         if self._client.hook is not None:
-            # Even a cached lock needs a task for the hook in this loop.
+            # The hook needs a task in this loop, even if the lock is cached.
             self._client.hook.start(self._client)
         locks = [self._empty()]
         try:
@@ -192,7 +193,7 @@ class Awaiting[H: _native.Held](_native.Request):
     async def _wait(
         self, locks: list[H], timeout: float | None, task: int, frame: FrameType | None
     ) -> None:
-        """Waits for the grant, and extends `locks` to one filled guard per name."""
+        """Waits for the grant, and fills `locks` with one guard per name."""
         self._client.prepare(takes_lock=self._kind == "lock")
         locks += [self._empty() for _ in self._names[1:]]
         with self._client.waiting(self._names[0], self._kind):
@@ -204,8 +205,8 @@ class Awaiting[H: _native.Held](_native.Request):
         self, blocking: bool = True, timeout: float | None = None
     ) -> Coroutine[Any, Any, bool]:
         """Like `Lock.acquire`. Cancelling the task removes it from the queue."""
-        # The calling task is the one that will read `held` and release. The coroutine
-        # can run in another one, for example in `asyncio.gather`.
+        # The calling task is the one that will read `held` and release the lock. The
+        # coroutine may run in a different task, for example under `asyncio.gather`.
         acquiring = self._acquire_for(
             current_task(), blocking, timeout, sys.exception()
         )
@@ -218,7 +219,7 @@ class Awaiting[H: _native.Held](_native.Request):
         timeout: float | None,
         handled: BaseException | None,
     ) -> bool:
-        """Like `_enter`. Sharing a coroutine with it would slow down a cached lock."""
+        """Like `_enter`, but separate, as a shared coroutine slows cached locks."""
         timeout = timeout_of(self, blocking, timeout)
         task = task or current_task()
         if self._client.hook is not None:
@@ -256,7 +257,7 @@ class Awaiting[H: _native.Held](_native.Request):
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        # `rest` is what remains to wait for: a confirmation (C14), or only the release.
+        # `rest` is what is left to wait for: a confirmation (C14), or just the release.
         if (rest := self._leave(current_task(), error)) is None:
             return
         if isinstance(rest, _native.Ending):

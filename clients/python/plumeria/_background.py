@@ -1,4 +1,4 @@
-"""The threads of a client, which take items from native queues."""
+"""A client's background threads, which consume items from native queues."""
 
 import _thread
 import os
@@ -14,21 +14,21 @@ if TYPE_CHECKING:
 
 
 _THREAD_PREFIX = "plumeria-"
-# Pause of a background wait after the process has run out of descriptors or memory.
+# How long a background wait pauses when the process is out of descriptors or memory.
 EXHAUSTED_PAUSE_S = 0.1
 
 
 def has_other_threads() -> bool:
-    """Whether the program has another thread than the caller."""
+    """Whether the application has any thread other than the caller."""
     own = threading.get_ident()
     others = [thread for thread in threading.enumerate() if thread.ident != own]
     return any(not thread.name.startswith(_THREAD_PREFIX) for thread in others)
 
 
 class UnlistedThread:
-    """A daemon thread that `threading.enumerate` and `active_count` do not show.
+    """A daemon thread that is hidden from `threading.enumerate` and `active_count`.
 
-    Its target must not log or run code of the program, because that would list it.
+    Its target must not log or run application code, which would make it visible.
     """
 
     def __init__(self, target: Callable[[], None]) -> None:
@@ -62,7 +62,7 @@ AnyThread = threading.Thread | UnlistedThread
 
 
 class Consumer:
-    """A daemon thread in each process that uses the client. It ends with its queue."""
+    """Consumes a queue on one daemon thread per process, until the queue is closed."""
 
     def __init__(self, name: str) -> None:
         self._name = _THREAD_PREFIX + name
@@ -70,11 +70,11 @@ class Consumer:
 
     @property
     def thread(self) -> AnyThread | None:
-        """The thread of this process, if it was started."""
+        """This process's thread, if it has been started."""
         return self._threads.get(os.getpid())
 
     def is_caller(self) -> bool:
-        """Whether the current code handles an item."""
+        """Whether the caller is currently handling an item."""
         return threading.current_thread() is self.thread
 
     def start[T](
@@ -103,7 +103,8 @@ class Consumer:
                     raise
 
         thread = self._make_thread(run)
-        # Only a started thread is recorded, so the next call repeats a failed start.
+        # Record the thread only once it has started, so that the next call retries a
+        # failed start.
         thread.start()
         self._threads.setdefault(pid, thread)
 
@@ -115,22 +116,22 @@ class Consumer:
 
 
 class UnlistedConsumer(Consumer):
-    """Has a listed thread only while it handles an item.
+    """A consumer that has a visible thread only while it is handling an item.
 
-    So a program can wait until all threads that `threading` knows have ended.
+    This lets an application wait for every thread known to `threading` to exit.
     """
 
     _handler: threading.Thread | None = None
 
     def is_caller(self) -> bool:
-        """Whether the current code handles an item."""
+        """Whether the caller is currently handling an item."""
         return threading.current_thread() is self._handler
 
     def _make_thread(self, target: Callable[[], None]) -> AnyThread:
         return UnlistedThread(target)
 
     def _handle[T](self, handle: Callable[[T], None], item: T) -> None:
-        # `Thread.join` would list the calling thread.
+        # `Thread.join` would make the calling thread visible to `threading`.
         handled = threading.Event()
 
         def run() -> None:
@@ -143,7 +144,7 @@ class UnlistedConsumer(Consumer):
         try:
             self._handler.start()
         except RuntimeError:
-            # The process has too many threads, or the interpreter ends.
+            # The process has too many threads, or the interpreter is shutting down.
             if threading.main_thread().is_alive():
                 self._handler = threading.current_thread()
                 handle(item)

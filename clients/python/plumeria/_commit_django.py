@@ -1,4 +1,4 @@
-"""The hooks of `_commit_order` in Django."""
+"""Django hooks for `_commit_order`."""
 
 import functools
 import gc
@@ -31,7 +31,8 @@ def install() -> None:
     if (base := sys.modules.get("django.db.backends.base.base")) is None:
         return
     # Django lists only the calling thread's connections, but under `async_to_sync` the
-    # transaction is on another thread. isinstance() would evaluate lazy objects.
+    # transaction is on another thread. Avoid isinstance(), which would evaluate lazy
+    # objects.
     for candidate in gc.get_objects() + _connections_of_thread():
         if issubclass(type(candidate), base.BaseDatabaseWrapper):
             wrappers = getattr(candidate, "execute_wrappers", None)
@@ -40,7 +41,7 @@ def install() -> None:
 
 
 def _connections_of_thread() -> list[Any]:
-    """Unlike `gc.get_objects`, this also finds them after `gc.freeze`."""
+    """Unlike `gc.get_objects`, this finds connections even after `gc.freeze`."""
     connections = importlib.import_module("django.db").connections
     # Listing them would load the settings, which may not be ready.
     if "settings" not in vars(connections):
@@ -49,15 +50,15 @@ def _connections_of_thread() -> list[Any]:
 
 
 class _DjangoWrapper:
-    """The execute wrapper of one Django connection.
+    """The execute wrapper for one Django connection.
 
-    Django has no hook before a commit. So while a transaction has used a lock, the
-    connection's `commit` and `rollback` are overridden.
+    Django has no pre-commit hook, so once a transaction has used a lock, this overrides
+    the connection's `commit` and `rollback` until the transaction ends.
     """
 
     def __init__(self) -> None:
         self._transaction: Transaction | None = None
-        # Overrides by other code, such as a mock, which `forget` restores.
+        # Overrides installed by other code, such as a mock, which `forget` restores.
         self._replaced: dict[str, object] = {}
 
     def __call__(
@@ -128,7 +129,7 @@ class _DjangoWrapper:
         return transaction
 
     def _commit(self, connection: Any, commit: Callable[[], None]) -> None:
-        # Inside atomic(), Django rejects the call, and the transaction goes on.
+        # Inside atomic(), Django rejects the call and the transaction continues.
         if not connection.in_atomic_block and (transaction := self.forget(connection)):
             try:
                 transaction.check()
@@ -159,9 +160,9 @@ class _DjangoWrapper:
 
 
 def _protects_write(held: _native.Held) -> bool:
-    """Whether it is certainly a mistake to release this lock before the write commits.
+    """Whether releasing this lock before the write commits is definitely a mistake.
 
-    A semaphore may only limit the load, and a task does not own its thread's
+    A semaphore might only be limiting load, and a task does not own its thread's
     transaction.
     """
     is_permit = held._slot is not None
@@ -172,7 +173,7 @@ def _protects_write(held: _native.Held) -> bool:
 def _wrap_django_connection(connection: Any, **_: object) -> None:
     for wrapper in connection.execute_wrappers:
         if isinstance(wrapper, _DjangoWrapper):
-            # The transaction has ended with the previous connection to the database.
+            # The transaction ended along with the previous database connection.
             wrapper.forget(connection)
             return
     # `execute_wrapper()` removes the last entry, and another thread may be iterating.

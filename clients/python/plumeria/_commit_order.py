@@ -1,9 +1,9 @@
 """Detects a transaction that uses a lock, but commits after its release.
 
-The next holder can then read the old rows. Hooks in Django and SQLAlchemy note the
-locks under which each statement runs, and the commit checks that they are still held.
-So a release neither waits nor fails, and a transaction that rolls back is never judged.
-The native module's `acquisitions.rs` records the acquisitions and releases.
+The next holder could then read stale rows. Hooks in Django and SQLAlchemy record the
+locks under which each statement runs, and the commit checks that they are still held. A
+release therefore never waits or fails, and a transaction that rolls back is never
+checked. The native module's `acquisitions.rs` records the acquisitions and releases.
 """
 
 import contextlib

@@ -1,4 +1,4 @@
-"""The hooks of `_commit_order` in SQLAlchemy."""
+"""SQLAlchemy hooks for `_commit_order`."""
 
 import asyncio
 import importlib
@@ -18,9 +18,9 @@ _OLD_SNAPSHOT = (
     "a transaction read and wrote under the lock, but its snapshot is older than the "
     "lock, so it can miss the previous holder's writes; " + _FENCE_IT
 )
-# The dialects in which the first read fixes the transaction's snapshot by default.
+# Dialects in which, by default, the first read establishes the transaction's snapshot.
 _MYSQL = ("mysql", "mariadb")
-# Most statements that are kept from before a transaction's first use of a lock.
+# Maximum number of statements to keep from before a transaction first uses a lock.
 _UNLOCKED_MAX = 16
 
 
@@ -34,21 +34,21 @@ def install() -> None:
 
 
 class _AlchemyTransaction(Transaction):
-    """A session begins by itself and delays its writes, so a read alone proves little.
+    """Sessions begin implicitly and defer their writes, so a read alone proves little.
 
-    It counts only if the transaction later writes to the same table.
+    A read only counts if the transaction later writes to the same table.
     """
 
     def __init__(self, is_autocommit: bool, uses_snapshot: bool) -> None:
         super().__init__()
         self.is_autocommit = is_autocommit
         self._uses_snapshot = uses_snapshot
-        # The acquisitions during the latest read of each table under a lock.
+        # For each table, the acquisitions that covered its latest read under a lock.
         self._readers: dict[str, list[_native.Held]] = {}
-        # When a read fixed MySQL's snapshot, by `_native.tick`. Any task or
+        # The `_native.tick` at which a read established MySQL's snapshot. Any task or
         # thread may have run that read, even one that does not see the locks.
         self._snapshot_at: int | None = None
-        # The later acquisitions that have read each table from that snapshot.
+        # For each table, an acquisition newer than the snapshot that has read from it.
         self._late_readers: dict[str, _native.Held] = {}
         self._stale_write: Use | None = None
 
@@ -68,13 +68,13 @@ class _AlchemyTransaction(Transaction):
         if (late := self._late_readers.get(table)) is not None:
             self._stale_write = Use(late, _OLD_SNAPSHOT)
         readers = self._readers.get(table, [])
-        # If the write has a new lock of its own, it does not depend on the readers'.
+        # A write under a new lock of its own does not depend on the readers' locks.
         has_new_lock = any(it not in readers for it in acquisitions)
         for held in acquisitions if has_new_lock else readers:
             self.uses[Use(held, _USED)] = None
 
     def follow_sqlite(self, connection: Any) -> None:
-        """Its driver delays BEGIN, so the end of a first savepoint commits."""
+        """The SQLite driver defers BEGIN, so releasing the first savepoint commits."""
         if self.uses and connection.dialect.name == "sqlite":
             driver = connection.connection.driver_connection
             if not getattr(driver, "in_transaction", True):
@@ -86,12 +86,13 @@ class _AlchemyTransaction(Transaction):
             self._stale_write.report()
 
 
-# By SQLAlchemy's `RootTransaction`.
+# Keyed by SQLAlchemy's `RootTransaction`.
 _transactions: weakref.WeakKeyDictionary[Any, _AlchemyTransaction] = (
     weakref.WeakKeyDictionary()
 )
-# The times and texts of a MySQL transaction's statements before it uses a lock. Most
-# transactions never do, so parsing them at once would slow down the whole application.
+# The time and text of each statement that a MySQL transaction runs before it uses a
+# lock. Most transactions never use one, so parsing these eagerly would slow down the
+# whole application.
 _unlocked: weakref.WeakKeyDictionary[Any, list[tuple[int, object]]] = (
     weakref.WeakKeyDictionary()
 )
@@ -119,7 +120,7 @@ def _on_statement(_cursor: object, sql: object, *rest: Any) -> None:
 
 
 def _begin(connection: Any, unlocked: list[tuple[int, object]]) -> _AlchemyTransaction:
-    """Starts to follow a transaction, at its first statement under a lock."""
+    """Starts tracking a transaction, at its first statement under a lock."""
     dialect = connection.dialect.name
     uses_snapshot = dialect in _MYSQL and _isolation_of(connection) == "REPEATABLE READ"
     transaction = _AlchemyTransaction(_is_autocommit(connection), uses_snapshot)
@@ -177,7 +178,7 @@ def _is_autocommit(connection: Any) -> bool:
         driver = connection.connection.dbapi_connection
         return bool(connection.dialect.detect_autocommit_setting(driver))
     except AttributeError, NotImplementedError:
-        # Before SQLAlchemy 2.0.43, and in some dialects, there is no public way to ask.
+        # Before SQLAlchemy 2.0.43, and in some dialects, there is no public API for it.
         return bool(getattr(connection, "_is_autocommit_isolation", lambda: True)())
 
 

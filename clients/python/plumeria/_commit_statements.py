@@ -10,7 +10,7 @@ _KEYWORD = re.compile(r"(?:[\s(]|/\*.*?\*/|--[^\n]*)*+(\w*)", _FLAGS)
 _UP_TO_SEMICOLON = re.compile(
     r"""(?:/\*.*?\*/|--[^\n]*|'[^'\\]*'|"[^"\\]*"|[^;'"\\$#])*+(?:;|\Z)""", _FLAGS
 )
-# In MariaDB, these enclose other statements.
+# In MariaDB, these statements wrap other statements.
 _ENCLOSING = re.compile(r"SET\s+STATEMENT\b|BEGIN\s+NOT\s+ATOMIC\b", _FLAGS)
 _WRITTEN_TABLE = re.compile(
     r"\b(?:UPDATE|INTO|FROM|TRUNCATE(?:\s+TABLE)?)\s+([^\s(,]+)", _FLAGS
@@ -21,7 +21,7 @@ _WRITE_IN_WITH = re.compile(
 _READ_TABLES = re.compile(r"\b(?:FROM|JOIN)\s+([^\s(),;]+)", _FLAGS)
 _LOCKING_READ = re.compile(r"\b(?:FOR\s+(?:UPDATE|SHARE)|IN\s+SHARE\s+MODE)\b", _FLAGS)
 
-# The dialects in which TRUNCATE commits the transaction.
+# Dialects in which TRUNCATE commits the transaction.
 _TRUNCATE_COMMITS = ("mysql", "mariadb", "oracle")
 
 type _Kind = Literal[
@@ -39,9 +39,9 @@ _KINDS: dict[str, _Kind] = {
     "SAVEPOINT": "savepoint",
     "RELEASE": "release",
     "ROLLBACK": "rollback",
-    # Like a rollback, it leaves nothing for the framework's own commit.
+    # Like a rollback, this leaves nothing for the framework's own commit.
     "COMMIT": "rollback",
-    # This may write, but the text does not say so.
+    # A procedure may write, but we cannot tell from the text.
     "CALL": "read",
     "BEGIN": "no-data",
     "START": "no-data",
@@ -55,9 +55,9 @@ _KINDS: dict[str, _Kind] = {
 
 class Statement(NamedTuple):
     kind: _Kind
-    # The table of a write, or the name of a savepoint.
+    # The table being written, or the name of a savepoint.
     target: str = ""
-    # The text of a read.
+    # The SQL text, if this is a read.
     sql: str = ""
 
     def may_access_data(self) -> bool:
@@ -65,10 +65,10 @@ class Statement(NamedTuple):
 
 
 def parse(sql: object, dialect: str, driver: object) -> Iterator[Statement]:
-    """The statements of one call, up to the first that may access data.
+    """Yields the statements in one call, up to the first that may access data.
 
-    Finding the end of that one would take a full parser. `sql` is whatever the
-    connection `driver` accepts.
+    Finding the end of that statement would take a full parser. `sql` can be anything
+    that the `driver` connection accepts.
     """
     if isinstance(sql, bytes | bytearray):
         sql = sql.decode(errors="replace")
@@ -85,7 +85,7 @@ def parse(sql: object, dialect: str, driver: object) -> Iterator[Statement]:
 
 
 def _parse_next(sql: str, position: int, dialect: str) -> tuple[Statement, int]:
-    """Also returns the position at which to continue."""
+    """Returns the next statement, and the position at which to continue parsing."""
     word = _KEYWORD.match(sql, position)
     assert word is not None, "the pattern matches an empty string"
     keyword = word[1].upper()

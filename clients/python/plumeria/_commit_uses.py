@@ -10,12 +10,12 @@ RELEASED = (
     "a transaction {} under the lock, but the lock was released before the commit, so "
     "the next holder can miss its writes; "
 )
-# Most transactions that one context remembers.
+# Maximum number of transactions that one context remembers.
 _REMEMBERED_MAX = 16
 
 
 def acquisitions_of_statement() -> list[_native.Held]:
-    """The locks under which the current code runs, unless they disable the check."""
+    """The acquisitions covering the current code, unless they disable the check."""
     if acquisitions := _native.acquisitions_of_statement():
         return [held for held in acquisitions if not held._allowed & BEFORE_COMMIT.bit]
     return acquisitions
@@ -29,7 +29,8 @@ class Use(NamedTuple):
     is_error: bool = False
 
     def rejects(self) -> bool:
-        # A parked lock still excludes others, and its ticket may wait for the commit.
+        # A parked lock still excludes others, and its ticket may be held back until the
+        # commit.
         is_error = self.is_error and not self.held._is_transferred
         return is_error or self.held._is_strict
 
@@ -38,13 +39,13 @@ class Use(NamedTuple):
 
 
 class Transaction:
-    """The uses of locks that a commit would make permanent."""
+    """Tracks the work under locks that a commit would make permanent."""
 
     def __init__(self) -> None:
         self._number = _native.tick()
-        # An ordered set.
+        # Used as an ordered set.
         self.uses: dict[Use, None] = {}
-        # The number of uses before each savepoint.
+        # The length of `uses` when each savepoint was set.
         self._savepoints: dict[str, int] = {}
 
     def note_statement(self) -> None:
@@ -59,7 +60,7 @@ class Transaction:
         elif statement.kind == "release":
             self._savepoints.pop(statement.target, None)
         elif statement.kind == "rollback":
-            # An unknown savepoint is older than this object, and so than all uses.
+            # An unknown savepoint predates this object, and therefore all its entries.
             while len(self.uses) > self._savepoints.get(statement.target, 0):
                 self.uses.popitem()
 

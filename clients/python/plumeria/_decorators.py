@@ -60,9 +60,9 @@ class AsyncLockDecorator:
 def by_name[R](
     kind: Callable[..., R], session: object, shared: bool, options: object
 ) -> Callable[[str], R]:
-    """Returns a function that makes a lock of the class `kind` from its name.
+    """Returns a function that creates a lock of class `kind` from a name.
 
-    A closure in `Client.lock` itself would slow down each of its calls.
+    Defining the closure in `Client.lock` itself would slow down every call to it.
     """
     return lambda name: kind(session, name, shared, options)
 

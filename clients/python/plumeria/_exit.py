@@ -1,9 +1,10 @@
-"""Gives the locks of a program back when it ends.
+"""Releases an application's locks when it exits.
 
-A lock must not go back while a thread still uses it. Daemon threads run until after the
-`atexit` handlers, so sessions end later, when the interpreter removes its modules.
-Two kinds of sessions must end earlier: those with a hook thread, which is a daemon
-thread itself, and those in `multiprocessing` children, which end with `os._exit`.
+A lock must not be released while a thread is still using it. Daemon threads keep
+running after the `atexit` handlers, so sessions are ended later, when the interpreter
+tears down its modules. Two kinds of session must end earlier: those with a hook thread,
+which is itself a daemon thread, and those in `multiprocessing` children, which exit
+through `os._exit`.
 """
 
 import atexit
@@ -24,8 +25,8 @@ if TYPE_CHECKING:
     from plumeria._native import Client
     from plumeria._session import Session
 
-# Longest wait for the cluster, if there is nothing to flush. After it, the locks end
-# with their lease.
+# How long to wait for the cluster if there is nothing to flush. After that, the locks
+# expire with their lease.
 _CONFIRM_MAX_MS = 2000
 
 _log = logging.getLogger("plumeria")
@@ -35,14 +36,14 @@ _finalizer: multiprocessing.util.Finalize | None = None
 
 
 def all_sessions() -> list[Client]:
-    """The sessions of this process, even while another thread makes a client."""
+    """Returns this process's sessions, even while another thread is creating one."""
     while True:
         with contextlib.suppress(RuntimeError):
             return list(sessions)
 
 
 def expect_exit_of_child() -> None:
-    """Arranges the end of all sessions if this is a `multiprocessing` child."""
+    """In a `multiprocessing` child, arranges for all sessions to end at exit."""
     global _finalizer
     is_arranged = _finalizer is not None and _finalizer.still_active()
     if not is_arranged and multiprocessing.parent_process() is not None:
@@ -56,7 +57,7 @@ def _end_child() -> None:
 
 
 def _end_unless_in_use(session: Session) -> bool:
-    """Returns False if another thread may still use a lock of the session."""
+    """Returns False if another thread may still be using one of the session's locks."""
     if has_other_threads() and session.is_used_by_others(threading.get_ident()):
         return False
     session.free_all_locks()
@@ -70,11 +71,12 @@ def _end_unless_in_use(session: Session) -> bool:
 
 
 class _LastStep:
-    """Ends the sessions when it is destroyed. No other thread runs Python by then."""
+    """Ends the sessions on destruction, when no other thread is running Python code."""
 
     def __init__(self) -> None:
         self.sessions = sessions
-        # The program's variables can go first, and a dropped session waits only 50 ms.
+        # The application's variables may be destroyed first, and a dropped session
+        # waits only 50 ms.
         self.kept = list(sessions)
 
     def __del__(self) -> None:

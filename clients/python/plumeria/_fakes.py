@@ -1,4 +1,4 @@
-"""Locks that need no server, for the unit tests of a program."""
+"""Fake locks for application unit tests, which need no server."""
 
 import asyncio
 import threading

@@ -1,4 +1,4 @@
-"""Checks that the body of a program's function runs while the lock is held."""
+"""Checks that the body of an application function runs while the lock is held."""
 
 import asyncio
 import concurrent.futures
@@ -34,13 +34,13 @@ _TASKS = {
     "dramatiq.generic.GenericActor",
     "huey.api.TaskWrapper",
 }
-# Most wrappers that are followed. They can form a cycle.
+# Maximum number of wrappers to follow, since they can form a cycle.
 _WRAPPERS_MAX = 100
 _FUTURES = (concurrent.futures.Future, asyncio.Future)
 
 
 def check_runs_at_once(function: Callable[..., object]) -> None:
-    """Refuses a function whose body is known to run after its call has returned."""
+    """Rejects a function whose body is known to run only after the call returns."""
     if (
         inspect.iscoroutinefunction(function)
         or inspect.isgeneratorfunction(function)
@@ -50,7 +50,7 @@ def check_runs_at_once(function: Callable[..., object]) -> None:
 
 
 def check_can_decorate(function: Callable[..., object]) -> None:
-    """Also refuses a registered task, which its workers would call without the lock."""
+    """Also rejects a registered task, which its workers would call without the lock."""
     _check_is_no_task(function)
     # Only the outermost function counts, because a wrapper may consume a generator.
     check_runs_at_once(function)
@@ -65,7 +65,7 @@ def _check_is_no_task(function: object) -> None:
 
 
 def _layers(function: object) -> Iterator[object]:
-    """A function, and then those that it wraps."""
+    """Yields a function, followed by the functions that it wraps."""
     for _ in range(_WRAPPERS_MAX):
         yield function
         if (function := getattr(function, "__wrapped__", None)) is None:
@@ -73,15 +73,17 @@ def _layers(function: object) -> Iterator[object]:
 
 
 def _is_task(function: object) -> bool:
-    # Any look at Celery's proxy, even isinstance(), would finalize its application.
+    # Inspecting Celery's proxy in any way, even with isinstance(), would finalize its
+    # application.
     classes = type(function).__mro__
     return any(f"{kind.__module__}.{kind.__name__}" in _TASKS for kind in classes)
 
 
 def _is_own_context_manager(function: object, result: object) -> bool:
-    """Whether `@contextmanager` has postponed the body of this very function.
+    """Whether `@contextmanager` has deferred the body of this particular function.
 
-    A function that has run can return another one's, such as `pool.connection()`.
+    A function that has already run may return some other context manager, such as
+    `pool.connection()`.
     """
     if not issubclass(type(result), contextlib._GeneratorContextManagerBase):
         return False
@@ -94,16 +96,16 @@ def _is_own_context_manager(function: object, result: object) -> bool:
 
 
 def has_run[R](function: Callable[..., object], result: R) -> R:
-    """Returns the result of a call, unless it is a body that has yet to run.
+    """Returns a call's result, or raises if the function's body has not run yet.
 
-    A wrapper or a lambda hides the kind of a function until it is called.
+    A wrapper or a lambda hides what kind of function it is until it is called.
     """
     if isinstance(result, _LAZY):
-        # A generator expression is a value that a function has computed.
+        # A generator expression is an ordinary value that the function computed.
         if result.__name__ == "<genexpr>":
             return result
         if isinstance(result, Coroutine):
-            # This avoids a second report, the warning that it was never awaited.
+            # Avoid an additional "never awaited" warning.
             result.close()
         raise TypeError(_UNPROTECTED.format(function))
     if _is_own_context_manager(function, result):
@@ -114,7 +116,7 @@ def has_run[R](function: Callable[..., object], result: R) -> R:
 def has_finished[R](
     lock: _native.Request, function: Callable[..., object], result: R
 ) -> R:
-    """Like `has_run`, but for a critical section, whose work must also have ended."""
+    """Like `has_run`, but for a critical section, whose work must also be finished."""
     is_unfinished = isinstance(result, _FUTURES) and not result.done()
     if is_unfinished and not lock._allowed & UNFINISHED_WORK.bit:
         raise TypeError(_UNFINISHED.format(function))
@@ -122,7 +124,7 @@ def has_finished[R](
 
 
 def check_is_coroutine(function: Callable[..., object]) -> None:
-    """Refuses a function that an asynchronous decorator cannot await."""
+    """Rejects a function that an asynchronous decorator cannot await."""
     _check_is_no_task(function)
     if not any(map(inspect.iscoroutinefunction, (function, inspect.unwrap(function)))):
         check_runs_at_once(function)

@@ -1,4 +1,4 @@
-"""Runs the program's revoke hook, for one lock at a time."""
+"""Runs the application's revoke hook, for one lock at a time."""
 
 import asyncio
 import contextlib
@@ -19,12 +19,12 @@ if TYPE_CHECKING:
 _log = logging.getLogger("plumeria")
 _FAILED = "the revoke hook for %r failed; the client keeps the lock and tries again"
 
-# The argument of the hook that the current code belongs to. Its tasks inherit it.
+# The argument of the hook call that the current code belongs to. Tasks inherit it.
 _revocation: contextvars.ContextVar[Revocation] = contextvars.ContextVar("revocation")
 
 
 class Hook:
-    """What the hooks of `Client` and `AsyncClient` have in common."""
+    """Base class for the hook runners of `Client` and `AsyncClient`."""
 
     def __init__(self, hook: Callable[[Revocation], object], client: Client) -> None:
         self._hook = hook
@@ -36,12 +36,12 @@ class Hook:
         raise NotImplementedError
 
     def is_caller(self) -> bool:
-        """Whether the current code is part of a running call of this hook."""
+        """Whether the current code is running inside a call to this hook."""
         return self._running is not None and _revocation.get(None) is self._running
 
     @contextlib.contextmanager
     def _call(self, revocation: Revocation) -> Iterator[None]:
-        """Surrounds one call, and reports its result to the client."""
+        """Wraps one call to the hook, and reports its result to the client."""
         has_succeeded = False
         outside = _revocation.set(revocation)
         self._set_running(revocation)
@@ -51,7 +51,7 @@ class Hook:
         finally:
             self._set_running(None)
             revocation._end(has_succeeded)
-            # The collector can close the coroutine of a hook in another context.
+            # The garbage collector can close a hook's coroutine in another context.
             with contextlib.suppress(ValueError):
                 _revocation.reset(outside)
 
@@ -62,7 +62,7 @@ class Hook:
 
 
 class HookThread(Hook):
-    """Runs the hook of a `Client` on a thread of its own."""
+    """Runs a `Client`'s hook on a dedicated thread."""
 
     def __init__(self, hook: Callable[[Revocation], object], client: Client) -> None:
         if inspect.iscoroutinefunction(hook):
@@ -71,7 +71,7 @@ class HookThread(Hook):
         self.consumer = Consumer("hook")
 
     def start(self, client: Client) -> None:
-        """Starts the thread if this process has none."""
+        """Starts the thread, unless this process already has one."""
         if self.consumer.thread is None:
             self.consumer.start(client.revocations().next, self._run)
 
@@ -81,21 +81,22 @@ class HookThread(Hook):
                 if inspect.isawaitable(has_run(self._hook, self._hook(revocation))):
                     raise TypeError("on_revoke returned an awaitable; use AsyncClient")
         except BaseException:
-            # Even SystemExit must not end this thread, or no lock would go back.
+            # Even SystemExit must not stop this thread, or no lock would be given back.
             _log.exception(_FAILED, revocation.name)
 
 
 class HookTask(Hook):
-    """Runs the hook of an `AsyncClient` in the event loop that uses the client."""
+    """Runs an `AsyncClient`'s hook on the event loop that uses the client."""
 
     task: asyncio.Task[None] | None = None
     _wait: Operation[Revocation | None] | None = None
 
     def start(self, client: Client) -> None:
-        """Starts the task if the running event loop has none."""
+        """Starts the task, unless the running event loop already has one."""
         loop = asyncio.get_running_loop()
         if self.task is None or self.task.done() or self.task.get_loop() is not loop:
-            # The task of a closed loop never ends, and its wait would block the queue.
+            # A task on a closed loop never finishes, and its wait would block the
+            # queue.
             if self._wait and self.task and self.task.get_loop().is_closed():
                 self._wait.cancel()
             run = self._run(client.revocations())
@@ -110,7 +111,7 @@ class HookTask(Hook):
                         result = await result
                     has_run(self._hook, result)
             except asyncio.CancelledError:
-                # The hook may only have awaited another task that was cancelled.
+                # The hook may simply have awaited another task that was cancelled.
                 task = asyncio.current_task()
                 assert task is not None
                 if task.cancelling():

@@ -1,4 +1,4 @@
-"""Passes a client's acquisitions and state changes to its listener (C15)."""
+"""Delivers a client's acquisitions and state changes to its listener (C15)."""
 
 import contextlib
 import dataclasses
@@ -18,7 +18,7 @@ from plumeria._functions import has_run
 if TYPE_CHECKING:
     from plumeria._native import Client, Observed, Row
 
-# Shortest time between two reports of a listener's failure.
+# Minimum interval between reports of listener failures.
 _FAILURE_INTERVAL_S = 60.0
 
 
@@ -66,12 +66,12 @@ _deliveries: weakref.WeakValueDictionary[int, Delivery] = weakref.WeakValueDicti
 
 
 def all_deliveries() -> list[Delivery]:
-    """Includes those of dropped clients, until they have delivered their last event."""
+    """Includes those of dropped clients, until their last event has been delivered."""
     return [it for reference in _deliveries.valuerefs() if (it := reference())]
 
 
 class Delivery:
-    """Runs a listener on a thread of its own, and logs its failures."""
+    """Runs a listener on a dedicated thread, and logs its failures."""
 
     def __init__(self, listener: Listener) -> None:
         if inspect.iscoroutinefunction(listener):
@@ -81,23 +81,23 @@ class Delivery:
         if isinstance(listener, type):
             raise TypeError(f"pass an instance as the listener: {listener.__name__}()")
         self.listener = listener
-        # By process: the events, and the lock that keeps their order.
+        # For each process: the event queue, and the lock that keeps events in order.
         self._sources: dict[int, tuple[Observed, threading.Lock]] = {}
         self._next_report = -math.inf
         self.consumer = Consumer("listener")
 
     def start(self, client: Client) -> None:
-        """Starts the thread if this process has none."""
+        """Starts the thread, unless this process already has one."""
         if self.consumer.thread is None:
             observed = client.observed()
             self._sources.setdefault(os.getpid(), (observed, threading.Lock()))
             _deliveries[id(self)] = self
-            # Python starts no thread once the interpreter is shutting down.
+            # Python cannot start a thread once the interpreter is shutting down.
             with contextlib.suppress(RuntimeError):
                 self.consumer.start(observed.ready, lambda _: self.flush())
 
     def flush(self) -> None:
-        """Delivers all events that have happened, on the calling thread."""
+        """Delivers all pending events on the calling thread."""
         if source := self._sources.get(os.getpid()):
             with source[1]:
                 self._deliver(source[0].take())
@@ -113,12 +113,12 @@ class Delivery:
                 event = UseEvent(*use, word) if use else StateEvent(word)
                 has_run(self.listener, self.listener(event))
             except BaseException:
-                # Even SystemExit must not end this thread.
+                # Even SystemExit must not stop this thread.
                 self._report()
 
     @contextlib.contextmanager
     def waiting(self, name: str, kind: str) -> Iterator[None]:
-        """Runs a wait inside the listener's `waiting`, which cannot change its end."""
+        """Wraps a wait in the listener's `waiting`, which cannot affect its outcome."""
         end: Callable[..., object] | None = None
         error: tuple[Any, ...] = (None, None, None)
         try:

@@ -1,4 +1,4 @@
-"""The lock objects of `Client`."""
+"""Lock objects for `Client`."""
 
 import asyncio
 import functools
@@ -79,7 +79,7 @@ class Held(_native.Held):
 def timeout_of(
     request: _native.Request, blocking: bool, timeout: float | None
 ) -> float | None:
-    """Reads the arguments of `acquire` as `threading.Lock` does. 0 means a try."""
+    """Interprets `acquire`'s arguments as `threading.Lock` does. 0 means don't wait."""
     if not blocking:
         if timeout not in (None, -1):
             raise InvalidArgument("timeout cannot be combined with blocking=False")
@@ -96,12 +96,12 @@ def timeout_of(
 
 
 def means_in_use(error: BaseException) -> bool:
-    """Whether a server or a local user has said that the lock is in use."""
+    """Whether the error means that the lock is busy, locally or in the cluster."""
     return isinstance(error, LockTimeout) and not isinstance(error, Unavailable)
 
 
 def describe(request: _native.Request) -> str:
-    """The `repr` of a lock object, in the form of `threading.Lock`."""
+    """The `repr` of a lock object, in the same format as `threading.Lock`'s."""
     state = "locked" if request._is_locked() else "unlocked"
     kind = type(request).__name__
     names = ", ".join(map(repr, request._names))
@@ -109,31 +109,31 @@ def describe(request: _native.Request) -> str:
 
 
 class Blocking[H: _native.Held](_native.Request):
-    """What locks, sets and semaphores for threads have in common.
+    """Base class for blocking locks, lock sets and semaphores.
 
-    A signal handler can raise after any call. So each way to acquire makes its `Held`
+    A signal handler can raise after any call, so every acquire path creates its `Held`
     objects first, and passes them to `_undo` on any exception. No handler runs between
     the end of a `try` and the `return`, or between an `except` and a native call.
 
-    The native `_take` fills such an empty object if that needs no wait, and otherwise
-    returns None. `_begin` starts an acquire that can wait. Their argument `frame`
-    identifies the `with` block, and is None for `acquire`.
+    The native `_take` fills in such an empty object if it can do so without waiting,
+    and otherwise returns None. `_begin` starts an acquire that can wait. Their `frame`
+    argument identifies the `with` block, and is None for `acquire`.
     """
 
     __slots__ = ()
-    # Class of the objects that an acquire fills.
+    # The guard class whose empty instances an acquire fills in.
     _empty: type[H]
     _kind = "lock"
 
     def _wait(
         self, locks: list[H], timeout: float | None, frame: FrameType | None
     ) -> list[H]:
-        """Waits for the grant, and returns `locks`, which are then filled."""
+        """Waits for the grant, then returns `locks` with its guards filled in."""
         client = self._client
         thread = threading.get_ident()
         client.prepare(self._kind == "lock")
-        # The contexts below matter only with a listener or a running event loop.
-        # Even contexts that do nothing would slow the usual acquire.
+        # The context managers below only matter with a listener or a running event
+        # loop. Even as no-ops, they would slow down the common case.
         if client.delivery is None and asyncio._get_running_loop() is None:
             wait(self._begin(locks, timeout, thread, frame))
             return locks
@@ -287,7 +287,7 @@ class RLock(_native.ReentrantRequest, Lock):
     def _wait(
         self, locks: list[Held], timeout: float | None, frame: FrameType | None
     ) -> list[Held]:
-        """Reenters after a suspension of the outer use, or else acquires as usual."""
+        """Re-enters once the outer acquisition is confirmed, or acquires as usual."""
         thread = threading.get_ident()
         while (waiting := self._confirm_outer(thread)) is not None:
             if wait_at_most(waiting, timeout) is None:

@@ -1,4 +1,4 @@
-"""Detects uses of a lock that look right, but protect nothing or can hang.
+"""Detects locking code that looks right, but protects nothing or can hang.
 
 A mistake that the library detects reliably is an error. If a check depends on timing or
 garbage collection, or often applies to correct code, it only logs a warning.
@@ -26,7 +26,7 @@ _Name = Literal[
     "unfinished-work",
     "truth-value",
 ]
-# The argument `allow` of an acquisition.
+# The type of an acquisition's `allow` argument.
 Allow = Collection[_Name] | None
 
 
@@ -72,18 +72,18 @@ _TEMPLATE = (
     "for one lock per {}, pass a function that builds the name from the arguments"
 )
 
-# Shortest wait on an event loop that is reported, in s. A first connection is shorter.
+# Shortest event loop stall to report, in seconds. Connecting takes less than this.
 _BLOCKED_LOOP_MIN_S = 0.5
-# Shortest time between two reports of one kind about one lock, in s.
+# Minimum interval between warnings of the same kind about one lock, in seconds.
 _REPORT_INTERVAL_S = 60
-# Most warnings that the process remembers.
+# Maximum number of warnings that the process remembers.
 _WARNED_MAX = 1000
 
-# Attribute of an exception: the names of the locks that its handlers have acquired.
+# An exception attribute that lists the locks acquired while handling the exception.
 _ACQUIRED_LATER = "_plumeria_acquired_later"
 
 _UNWATCHED = contextlib.nullcontext()
-# Time of the next warning, by kind and lock.
+# The earliest time for the next warning, keyed by kind and lock name.
 _warned: dict[tuple[Kind, str], float] = {}
 
 
@@ -94,7 +94,7 @@ class UnsafeTransaction(PlumeriaError):
 
 
 def bits_of(names: Collection[str]) -> int:
-    """The native module calls this for the argument `allow`."""
+    """Converts the `allow` argument to a bit mask. Called by the native module."""
     if isinstance(names, str) or not isinstance(names, Collection):
         raise InvalidArgument('allow must be a list of names, such as ["no-table"]')
     if not all(isinstance(name, str) and name in _BITS for name in names):
@@ -137,7 +137,7 @@ def report_transaction(kind: Kind, problem: str, name: str, is_error: bool) -> N
 
 
 def watching_loop(request: _native.Request) -> contextlib.AbstractContextManager[None]:
-    """Encloses a blocking wait, and reports it if it has stopped an event loop."""
+    """Wraps a blocking wait, and warns if it stalls an event loop."""
     if asyncio._get_running_loop() is None or request._allowed & _EVENT_LOOP.bit:
         return _UNWATCHED
     return _timed(request._names[0])
@@ -154,13 +154,13 @@ def _timed(name: str) -> Iterator[None]:
 
 
 def reject_shared_thread(request: _native.Request) -> None:
-    """The native module calls this before unrelated code reenters an rlock."""
+    """Called by the native module before unrelated code re-enters an rlock."""
     if not request._allowed & _EVENT_LOOP.bit:
         raise _error(InvalidArgument, _EVENT_LOOP, _SHARED_THREAD, request._names[0])
 
 
 def truth_of_lock(request: _native.Request) -> bool:
-    """`if client.lock(name):` looks like a try, but would run its body unlocked.
+    """`if client.lock(name):` looks like a try-acquire, but would run unlocked.
 
     Libraries such as Dask use the same test to see whether they were given a lock.
     """
@@ -172,7 +172,7 @@ def truth_of_lock(request: _native.Request) -> bool:
 def check_no_template(
     request: _native.Request, function: Callable[..., object]
 ) -> None:
-    """Rejects a name that has a parameter of the decorated function in braces."""
+    """Rejects a name that contains a parameter of the decorated function in braces."""
     if request._allowed & _LITERAL_NAME.bit:
         return
     for name in request._names:
@@ -200,7 +200,7 @@ def check_job_outside_atomic(request: _native.Request) -> None:
     try:
         is_inside = any(map(is_in_atomic, db.connections.all(initialized_only=True)))
     except Exception:
-        # Django can lack its settings, or these attributes before version 4.1.
+        # Django's settings may be missing, as are these attributes before version 4.1.
         return
     if is_inside:
         is_error = request._client.is_strict or not is_in_eager_task()
@@ -222,7 +222,7 @@ def is_in_atomic(connection: Any) -> bool:
 
 
 def note_acquire_in_handler(request: _native.Request, error: BaseException) -> None:
-    """Marks the exceptions that were being handled already, for `report_loss`.
+    """Marks the exceptions that were already being handled, for `report_loss`.
 
     The mark is on the exception, because threads can share the lock object.
     """
@@ -236,10 +236,10 @@ def note_acquire_in_handler(request: _native.Request, error: BaseException) -> N
 
 
 def report_loss(request: _native.Request, loss: LockLost) -> None:
-    """Raises a release's loss, or only logs it if raising it would hide an interrupt.
+    """Raises a loss found on release, or just logs it if that would hide an interrupt.
 
-    As at the end of a block, an interrupt is anything but an `Exception`,
-    such as a cancellation. It must have been raised since the acquire.
+    As at the end of a `with` block, an interrupt is anything other than an `Exception`,
+    such as a cancellation. It only counts if it was raised after the acquire.
     """
     interrupt = loss.__context__
     if interrupt is None or isinstance(interrupt, Exception):

@@ -16,21 +16,22 @@ type PermitRow = tuple[str, str, int, int, int, int | None]
 type SemaphoreRow = tuple[str, list[PermitRow], list[PermitRow]]
 # Positions to remove from a list, and then rows to insert with their positions.
 type Edit = tuple[list[int], list[tuple[int, tuple[Any, ...]]]]
-# Number, kind, the locks of a state, and the name, holders and waiters of a change.
+# Sequence number, kind, all locks (for a state event), and the name, holders and
+# waiters (for a change).
 type Update = tuple[int, Kind, list[LockRow], tuple[str, Edit, Edit] | None]
 type Turn = tuple[Literal["ran", "done", "active"], tuple[str, str, int] | None]
 # Kind, whether it is a warning, and message.
 type Event = tuple[str, bool, str]
-# Name, kind, wait and hold of an acquisition, and its outcome. Or None, and a change of
-# state.
+# An acquisition's name, kind, wait and hold times, followed by its outcome; or None,
+# followed by a state change.
 type Row = tuple[tuple[str, Any, float, float] | None, Any]
-# The arguments `timeout`, `cache`, `max_hold`, `outage_grace` and `allow`.
+# The `timeout`, `cache`, `max_hold`, `outage_grace` and `allow` arguments.
 type RequestOptions = tuple[
     float | None, bool | None, float | None, float | None, Allow
 ]
 
 VERSION: str
-# The numbers of the transactions in which the current code has used a lock.
+# The ids of the transactions in which the current code has used a lock.
 transactions: ContextVar[tuple[int, ...]]
 
 @final

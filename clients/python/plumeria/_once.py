@@ -69,23 +69,23 @@ class OnceResult[R]:
 
 
 class Every(NamedTuple):
-    """Periods of one length, in seconds."""
+    """Periods of a fixed length, in seconds."""
 
     period: float
     offset: float
 
 
 class Between(NamedTuple):
-    """One period, in seconds since 1970."""
+    """A single period, in seconds since the Unix epoch."""
 
     start: float
     end: float
 
 
 def check_job(job: object) -> None:
-    """Refuses a job whose call is known to fail, before it uses up its period."""
-    # Only a plain function's own code is certain. A decorator can declare other
-    # parameters, and a proxy can pass for a function in `isinstance`.
+    """Rejects a job that cannot be called, before it uses up its period."""
+    # Only a plain function's own signature is reliable. A decorator can declare
+    # different parameters, and a proxy can pass for a function in `isinstance`.
     function = job.__func__ if type(job) is types.MethodType else job
     is_plain = type(function) is types.FunctionType
     if not callable(job):
@@ -109,7 +109,7 @@ def periods_of(
     start: datetime.datetime | None,
     end: datetime.datetime | None,
 ) -> Every | Between:
-    """Reads the arguments of `run_once`."""
+    """Parses the schedule from the arguments to `run_once`."""
     if period is not None and start is None and end is None:
         for what, value in (("period", period), ("offset", offset)):
             if not isinstance(value, (SupportsFloat, SupportsIndex)):

@@ -1,6 +1,6 @@
-"""Waits for the confirmation of a suspended use, but never in a fenced transaction.
+"""Waits for a suspended lock to be confirmed, but never inside a fenced transaction.
 
-A wait there would keep the fence's row locked, and so block the next holder.
+Waiting there would keep the fence's row locked, which would block the next holder.
 """
 
 from contextvars import ContextVar
@@ -17,7 +17,8 @@ _blocks: ContextVar[tuple[FencedBlock, ...]] = ContextVar("fenced_blocks", defau
 class FencedBlock:
     """Marks the calling code, and the tasks that it starts, until `close`.
 
-    A block can end in another context than it began, so it cannot reset the variable.
+    A `with` block can exit in a different context from the one it was entered in, so
+    this cannot reset the context variable.
     """
 
     def __init__(self, connection: object) -> None:
@@ -31,7 +32,7 @@ class FencedBlock:
 
 
 def is_in_transaction() -> bool:
-    """The native module calls this before it returns the wait for a confirmation."""
+    """Called by the native module before it starts waiting for a confirmation."""
     return any(block.is_open for block in _blocks.get())
 
 
@@ -40,12 +41,12 @@ def is_in_transaction_of(connection: object) -> bool:
 
 
 def confirmed(waiting: Operation[object] | None) -> None:
-    """Blocks until a confirmation has ended. None means that it has succeeded."""
+    """Blocks until a confirmation finishes. None means that it already succeeded."""
     if waiting is not None:
         wait(waiting)
 
 
 async def confirmed_async(waiting: Operation[object] | None) -> None:
-    """Like `confirmed`, for a task."""
+    """Async version of `confirmed`."""
     if waiting is not None:
         await wait_async(waiting)

@@ -1,4 +1,4 @@
-"""Logs the changes of a client's session, and reports a loss to the program."""
+"""Logs changes in a client's session, and reports lost sessions to the application."""
 
 import asyncio
 import contextlib
@@ -19,7 +19,7 @@ _FAILED = "on_session_lost failed"
 
 
 class Reporter:
-    """Logs on a thread of its own, so it needs no call of the program."""
+    """Logs on a dedicated thread, independently of the application's calls."""
 
     def __init__(self, on_lost: Callable[[LockLost], object] | None) -> None:
         self._check(on_lost)
@@ -31,9 +31,9 @@ class Reporter:
             raise TypeError("on_session_lost is a coroutine function; use AsyncClient")
 
     def start(self, client: Client) -> None:
-        """Starts the thread if this process has none."""
+        """Starts the thread, unless this process already has one."""
         if self.consumer.thread is None:
-            # Python starts no thread once the interpreter is shutting down.
+            # Python cannot start a thread once the interpreter is shutting down.
             with contextlib.suppress(RuntimeError):
                 self.consumer.start(client.events().next, self._report)
 
@@ -47,12 +47,12 @@ class Reporter:
         try:
             has_run(on_lost, on_lost(loss))
         except BaseException:
-            # Even SystemExit must not end this thread.
+            # Even SystemExit must not stop this thread.
             _log.exception(_FAILED)
 
 
 class LoopReporter(Reporter):
-    """Calls the program in the event loop that has used the client last."""
+    """Runs the application's callback on the event loop that last used the client."""
 
     _loop: asyncio.AbstractEventLoop | None = None
 
@@ -79,10 +79,10 @@ class LoopReporter(Reporter):
             task.add_done_callback(_running.discard)
 
         assert self._loop is not None
-        # A closed loop has no code left that could react.
+        # If the loop is closed, there is no code left that could react.
         with contextlib.suppress(RuntimeError):
             self._loop.call_soon_threadsafe(begin)
 
 
-# An event loop refers to its tasks only weakly.
+# An event loop keeps only weak references to its tasks.
 _running: set[asyncio.Task[None]] = set()

@@ -39,7 +39,7 @@ class SemaphoreState:
 
 
 def semaphore_state(row: SemaphoreRow) -> SemaphoreState:
-    """Converts the native form of a semaphore."""
+    """Converts a semaphore's state from its native representation."""
     name, holders, waiters = row
     return SemaphoreState(
         name,

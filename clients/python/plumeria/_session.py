@@ -1,4 +1,4 @@
-"""What `Client` and `AsyncClient` have in common."""
+"""Code shared by `Client` and `AsyncClient`."""
 
 import asyncio
 import contextlib
@@ -19,11 +19,12 @@ from plumeria._listener import Delivery, Listener
 from plumeria._reports import Reporter
 from plumeria.errors import InvalidArgument, LockLost
 
-# Longest wait of a close for a thread of the client, which may be in a slow callback.
+# How long `close` waits for a client thread, which may be in a slow callback.
 _JOIN_MAX_S = 2.0
 _JOIN_POLL_S = 0.001
 _LISTENER_JOIN_MAX_S = 1.0
-# Longest text that an error repeats. The shortest token has one character more.
+# Maximum length of a string that an error message quotes. The shortest token is one
+# character longer.
 _SHOWN_MAX = 15
 _NAME_MAX_BYTES = 255
 _UNOBSERVED = contextlib.nullcontext()
@@ -39,10 +40,11 @@ _OTHER_CLUSTER = (
 
 
 class _Credentials(str):
-    """Contains a private key, and pickles end up in brokers, caches and files."""
+    """Restricts pickling, to keep the private key out of brokers, caches and files."""
 
     def __reduce__(self) -> tuple[object, ...]:
-        # Like multiprocessing's own key, it may travel through the pipe to a new child.
+        # Like multiprocessing's own key, it may be sent through the pipe to a new
+        # child.
         context = sys.modules.get("multiprocessing.context")
         if context is None or context.get_spawning_popen() is None:
             raise TypeError(_PICKLED_KEY)
@@ -54,7 +56,7 @@ class _Credentials(str):
 
 @dataclasses.dataclass(frozen=True, repr=False)
 class Settings:
-    """The arguments of a client for the native module. They can contain a secret."""
+    """A client's arguments for the native module. They can contain a secret."""
 
     endpoints: str | None
     name: str
@@ -74,22 +76,22 @@ class Settings:
 
 
 class Session(_native.Client):
-    """The native client with its threads. Lock objects and watches refer to it."""
+    """The native client and its threads. Lock objects and watches refer to it."""
 
     hook: Hook | None = None
     reporter: Reporter
-    # The client with its class and settings. Lock objects can outlive it.
+    # The client, its class and its settings. Lock objects can outlive the client.
     origin: tuple[weakref.ref[BaseClient], type[BaseClient], Settings]
     delivery: Delivery | None = None
-    # What `LOCK_ENDPOINTS` was at its start, if the program has passed no endpoints.
+    # The value of `LOCK_ENDPOINTS` at creation, if the application passed no endpoints.
     default_endpoints: str | None = None
-    # What a running fixture has set that variable to.
+    # The value that an active fixture has given that variable.
     test_endpoints: ClassVar[str | None] = None
-    # The members of running test clusters. Their clients ignore the variables.
+    # Members of running test clusters, whose clients ignore the environment variables.
     test_members: ClassVar[set[str]] = set()
 
     def __reduce__(self) -> tuple[object, ...]:
-        """Pickles the client, so all objects of one pickle share a new session."""
+        """Pickles the client, so that all objects in one pickle share a new session."""
         reference, kind, settings = self.origin
         if (client := reference()) is None:
             # The client is gone, but its pickle needs only its class and settings.
@@ -100,7 +102,7 @@ class Session(_native.Client):
     def prepare(self, takes_lock: bool = False) -> None:
         """Call this before each operation that can open a session."""
         test = self.test_endpoints
-        # Under a fixture, refuse a client that has read another `LOCK_ENDPOINTS`.
+        # Under a fixture, reject a client that has read a different `LOCK_ENDPOINTS`.
         if test and self.default_endpoints not in (None, test, _variable()):
             raise InvalidArgument(_OTHER_CLUSTER)
         if "multiprocessing.util" in sys.modules:
@@ -115,11 +117,11 @@ class Session(_native.Client):
             self.hook.start(self)
 
     def waiting(self, name: str, kind: str) -> contextlib.AbstractContextManager[None]:
-        """Encloses a call that the cache has not served."""
+        """Wraps a call that missed the cache."""
         return self.delivery.waiting(name, kind) if self.delivery else _UNOBSERVED
 
     def check_not_in_hook(self) -> None:
-        """Refuses a call of the revoke hook that could wait for the hook itself."""
+        """Rejects a call from the revoke hook that could wait for the hook itself."""
         if self.hook is not None and self.hook.is_caller():
             raise InvalidArgument(
                 "a revoke hook must not acquire locks with its own client or close "
@@ -127,12 +129,12 @@ class Session(_native.Client):
             )
 
     def join_threads(self) -> None:
-        """Waits until the threads of a closed client have closed their descriptors."""
+        """Waits until a closed client's threads have closed their descriptors."""
         for thread, limit in self._other_threads():
             thread.join(limit)
 
     async def join_threads_async(self) -> None:
-        """Like `join_threads`, for an event loop. It also waits for the hook's task."""
+        """Async version of `join_threads`, which also waits for the hook's task."""
         began = time.monotonic()
         task = self.hook.task if isinstance(self.hook, HookTask) else None
         if task is not None and task.get_loop() is asyncio.get_running_loop():
@@ -143,7 +145,7 @@ class Session(_native.Client):
             await asyncio.sleep(_JOIN_POLL_S)
 
     def _other_threads(self) -> list[tuple[AnyThread, float]]:
-        """The client's live threads except the caller, each with its timeout in s."""
+        """The client's other live threads, each with a join timeout in seconds."""
         limits: dict[Consumer, float] = {self.reporter.consumer: _JOIN_MAX_S}
         if isinstance(self.hook, HookThread):
             limits[self.hook.consumer] = _JOIN_MAX_S
@@ -160,7 +162,7 @@ class Session(_native.Client):
 
 
 class BaseClient:
-    """The settings of a client."""
+    """Base class that holds a client's settings."""
 
     _hook_runner: ClassVar[type[Hook]]
     _reporter: ClassVar[type[Reporter]]
@@ -267,7 +269,7 @@ class BaseClient:
             raise
 
     def _warn_if_closed(self) -> None:
-        """Entering a closed client is allowed, because the block may take no lock."""
+        """Entering a closed client is allowed, as the block may not use any locks."""
         if self.state == "closed":
             logging.getLogger("plumeria").warning(
                 "the client in this with statement is closed; create a new client to "
@@ -311,19 +313,19 @@ def _script_name() -> str:
     if script in ("", "-", "-c", "__main__.py"):
         spec = getattr(sys.modules.get("__main__"), "__spec__", None)
         script = (spec and spec.parent) or "python"
-    # The application has not chosen this name, so its length must not be an error.
+    # The application did not choose this name, so its length must not cause an error.
     return script.encode(errors="replace")[:_NAME_MAX_BYTES].decode(errors="ignore")
 
 
 def check_options(options: _native.RequestOptions) -> None:
-    """Names the argument after a `TypeError` of the native module, which does not."""
+    """Reports which argument is invalid, since the native `TypeError` does not say."""
     timeout, cache, max_hold, outage_grace, _ = options
     check_times(timeout=timeout, max_hold=max_hold, outage_grace=outage_grace)
     _check_cache(cache)
 
 
 def check_claim(ticket: object, options: _native.RequestOptions) -> None:
-    """Names a wrong argument of a call with a ticket."""
+    """Reports which argument is invalid in a call that takes a ticket."""
     check_ticket(ticket)
     check_options(options)
 
@@ -335,7 +337,7 @@ def check_ticket(ticket: object) -> None:
 
 
 def _shown(value: object) -> str:
-    """Describes a wrong argument. A container or a longer text can hold a secret."""
+    """Describes an invalid argument. A container or a long string may hold a secret."""
     is_short = isinstance(value, str) and len(value) <= _SHOWN_MAX
     return repr(value) if is_short or isinstance(value, int) else type(value).__name__
 
@@ -360,7 +362,7 @@ def _check_cache(cache: object) -> None:
 
 
 def name_pairs(names: Iterable[str], shared: Iterable[str]) -> list[tuple[str, bool]]:
-    """The locks of a set, each with whether it is shared."""
+    """Returns a `(name, is_shared)` pair for each lock in a set."""
     if isinstance(names, str) or isinstance(shared, str):
         raise TypeError("lock_all() takes lists of names, not a single string")
     return [(name, False) for name in names] + [(name, True) for name in shared]

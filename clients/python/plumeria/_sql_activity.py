@@ -1,4 +1,4 @@
-"""Finds a fenced block that has not used its transaction. See spec/fence.sql."""
+"""Detects a fenced transaction that accessed no tables. See spec/fence.sql."""
 
 import itertools
 
@@ -15,8 +15,8 @@ from plumeria._sql_fence import (
     has_tag,
 )
 
-# Unless its client is strict, a block is examined only among the first ones of the
-# process, and then once in each interval.
+# Unless the client is strict, only the process's first `_FIRST` fenced transactions are
+# examined, and then one in every `_INTERVAL`.
 _FIRST, _INTERVAL = 100, 101
 _UNUSED = (
     "the fenced transaction did not access any table, so the fence protected "
@@ -30,7 +30,7 @@ _numbers = itertools.count(1)
 def before_block(
     dialect: Dialect, presentations: list[Presentation]
 ) -> Steps[int | None]:
-    """Returns the activity after a block that does nothing, if this one is examined."""
+    """Returns the activity count of an idle transaction, or None to skip the check."""
     if dialect == "sqlite" or any(map(_allows_it, presentations)):
         return None
     number = next(_numbers)
@@ -40,7 +40,7 @@ def before_block(
 
     if dialect == "postgresql":
         return 0
-    # MySQL also counts the check of the tag and the second query of the activity.
+    # MySQL also counts the tag check and the second activity query.
     return (yield from _mysql_activity()) + 2
 
 
@@ -50,9 +50,9 @@ def after_block(
     presentations: list[Presentation],
     idle: int | None,
 ) -> Steps[None]:
-    """Raises if the block has ended the transaction, and reports if it did nothing.
+    """Raises if the `with` block ended the transaction, and reports if it did nothing.
 
-    `idle` is from `before_block`.
+    `idle` is the value returned by `before_block`.
     """
     activity = None
     if idle is not None and dialect == "postgresql":
@@ -76,7 +76,7 @@ def after_block(
 
 
 def _allows_it(presentation: Presentation) -> bool:
-    # A revoke hook often has nothing to write, and cannot declare that.
+    # A revoke hook often has nothing to write, and has no way to declare that.
     is_hook = isinstance(presentation.held, Revocation)
     return is_hook or bool(getattr(presentation.held, "_allowed", 0) & NO_TABLE.bit)
 

@@ -1,8 +1,8 @@
-"""Connects the fence to libraries that it does not know, and to Tortoise ORM.
+"""Connects the fence to Tortoise ORM, and to libraries without built-in support.
 
-The *handle* is the library's object for the open transaction. The *tag* shows whether
-that transaction is still open: its id in PostgreSQL, and otherwise a savepoint.
-A `Gate` refuses the statements of tasks that outlive the fenced block.
+The handle is the library's object for the open transaction. The tag shows whether that
+transaction is still open: in PostgreSQL it is the transaction's id, and elsewhere a
+savepoint. A `Gate` rejects statements from tasks that outlive the fenced transaction.
 """
 
 import asyncio
@@ -55,11 +55,11 @@ class Adapter:
         self._is_verified = False
 
     def _start(self, handle: Any, statement: str, values: Mapping[str, object]) -> Any:
-        """Calls the adapter's `run`. An asynchronous one returns an awaitable."""
+        """Calls the adapter's `run`, which returns an awaitable if it is async."""
         return self._run(handle, *positional(statement, values, self._placeholder))
 
     def _set_tag(self, passage: Passage) -> Steps[None]:
-        """Sets the tag. The first use also checks that there is a transaction."""
+        """Sets the tag. The first call also checks that a transaction is open."""
         if not self._is_verified:
             if not (yield from _has_transaction(self._dialect, passage)):
                 raise UnsafeTransaction(_NO_TRANSACTION)
@@ -68,11 +68,11 @@ class Adapter:
 
 
 def _has_transaction(dialect: Dialect, passage: Passage) -> Steps[bool]:
-    """Whether statements run in a transaction. Without one, a tag does not last."""
+    """Whether statements run in a transaction. Without one, a tag does not persist."""
     if dialect != "sqlite":
         yield from steps.set_tag(dialect)
         return (yield from steps.has_tag(dialect, passage))
-    # In SQLite, a savepoint would begin a transaction. But BEGIN fails inside one.
+    # In SQLite, a savepoint would begin a transaction, but BEGIN fails inside one.
     try:
         yield "BEGIN", {}
     except Exception:
@@ -86,7 +86,7 @@ def _is_query(statement: str) -> bool:
 
 
 def _result(statement: str, returned: Any) -> Result:
-    """Checks and converts what the adapter's `run` has returned."""
+    """Validates and converts the return value of the adapter's `run`."""
     is_query = _is_query(statement)
     if is_query and isinstance(returned, Sequence):
         rows = [tuple(r.values() if isinstance(r, Mapping) else r) for r in returned]
@@ -140,7 +140,7 @@ class AsyncAdapted(AsyncDatabase):
         self.handle: Any = None
 
     def lend(self, gate: Gate) -> Any:
-        """Returns the object that the program's block gets."""
+        """Returns the object that the application's `with` block receives."""
         return self.handle
 
     async def create(self, work: Steps[None]) -> None:
@@ -174,7 +174,7 @@ class _Tortoise(AsyncAdapted):
             async with super().transaction():
                 yield
         except Exception as error:
-            # Tortoise replaces the block's exception with that of the failed rollback.
+            # Tortoise replaces the application's exception with the failed rollback's.
             cause = self._gate.cause_of_disconnect if self._gate else None
             if cause is None or cause is error:
                 raise
@@ -189,9 +189,9 @@ class _Tortoise(AsyncAdapted):
 
 
 def _guard_tortoise(transaction: Any, gate: Gate) -> Any:
-    """Patches a transaction and its nested ones, so that statements ask the gate.
+    """Patches a transaction and its nested ones, so statements go through the gate.
 
-    The models find this object by themselves, so a view cannot replace it.
+    Models look this object up themselves, so we cannot substitute a view.
     """
     acquire = transaction.acquire_connection
     nest = transaction._in_transaction
@@ -220,16 +220,16 @@ def async_adapted(connection: Any) -> AsyncAdapted | None:
 
 
 def _tortoise(client: Any) -> Adapter:
-    """Makes the adapter for a connection of Tortoise. Refuses an open transaction.
+    """Creates the adapter for a Tortoise connection. Rejects an open transaction.
 
-    The models of the block join the transaction through a context variable.
+    Models in the `with` block join the transaction through a context variable.
     """
     name = client.connection_name
     dialect = client.capabilities.dialect
     connections = importlib.import_module("tortoise").connections
 
     def is_in_transaction() -> bool:
-        # In a transaction, Tortoise puts the transaction in place of the connection.
+        # Inside a transaction, Tortoise replaces the connection with the transaction.
         return hasattr(connections.get(name), "rollback")
 
     if is_in_transaction():
@@ -248,7 +248,8 @@ def _tortoise(client: Any) -> Adapter:
             try:
                 transaction = await stack.enter_async_context(manager)
             except BaseException as error:
-                # After a failed BEGIN, it also keeps the connection from its pool.
+                # After a failed BEGIN, it also fails to return the connection to its
+                # pool.
                 if is_in_transaction():
                     with contextlib.suppress(Exception):
                         await manager.__aexit__(type(error), error, None)

@@ -42,11 +42,11 @@ class AsyncDatabase(abc.ABC):
         self.connection = connection
 
     def lend(self, gate: Gate) -> Any:
-        """What `fenced` gives its block."""
+        """Returns the object that `fenced` passes to its `with` block."""
         return View(self.connection, gate)
 
     def driver_connection(self) -> Any:
-        """The connection of the running transaction, or None if it is unknown."""
+        """The running transaction's connection, or None if it is unknown."""
         return self.connection
 
     async def create(self, work: Steps[None]) -> None:
@@ -58,10 +58,10 @@ class AsyncDatabase(abc.ABC):
 
     @abc.abstractmethod
     def transaction(self) -> contextlib.AbstractAsyncContextManager[None]:
-        """The outermost transaction. Refuses an open one, and leaves it untouched.
+        """Opens the outermost transaction. Rejects an open one without touching it.
 
         A cancellation during BEGIN closes the connection. Both drivers would otherwise
-        stay in that transaction, and never commit the program's later statements.
+        stay in that transaction, and never commit the application's later statements.
         """
 
     def set_tag(self, passage: Passage) -> Steps[None]:
@@ -114,15 +114,16 @@ class _Psycopg(AsyncDatabase):
                     await free_psycopg_async(db)
                     raise
                 return
-            # That block has swallowed `psycopg.Rollback`.
+            # psycopg's transaction block has swallowed `psycopg.Rollback`.
             raise UnsafeTransaction(ENDED)
         except asyncio.CancelledError:
             if not has_begun:
                 await close_psycopg_async(db)
             raise
         finally:
-            # psycopg refuses to end it while another task is inside a savepoint. The
-            # program's next commit would then include the writes of this block.
+            # psycopg refuses to end the transaction while another task is in a
+            # savepoint. The application's next commit would then include this
+            # transaction's writes.
             if has_begun and db.info.transaction_status in OPEN_IN_LIBPQ:
                 await close_psycopg_async(db)
             # A broken connection must not hide the outcome of the transaction.
@@ -157,14 +158,15 @@ class _Asyncpg(AsyncDatabase):
         else:
             await transaction.commit()
         finally:
-            # asyncpg refuses to end it while another task runs a statement. The
-            # program's next commit would then include the writes of this block.
+            # asyncpg refuses to end the transaction while another task is running a
+            # statement. The application's next commit would then include this
+            # transaction's writes.
             if not _has_ended(db):
                 db.terminate()
 
 
 def _has_ended(db: Any) -> bool:
-    # A connection of a pool raises an error here after it has broken.
+    # A pooled connection raises an error here once it is broken.
     with contextlib.suppress(Exception):
         return bool(db.is_closed() or not db.is_in_transaction())
     return True

@@ -1,7 +1,7 @@
-"""Frees the connection of a failed fenced block for its rollback, or closes it.
+"""Frees a failed fenced transaction's connection for the rollback, or closes it.
 
-Each step has a deadline, because the block keeps its lock meanwhile. No step frees a
-descriptor or a connection of libpq while another task or thread waits on it.
+Each step has a deadline, because the lock is still held in the meantime. No step frees
+a descriptor or a libpq connection while another task or thread is waiting on it.
 """
 
 import _socket
@@ -13,49 +13,49 @@ import time
 from collections.abc import Coroutine
 from typing import Any
 
-# Seconds for which a failed block lets its statements run. A cancellation ends their
-# whole tasks, and can close the connection.
+# Seconds to let statements keep running after the `with` block has failed. Cancelling
+# them cancels their entire tasks, and can close the connection.
 CANCEL_DELAY = 0.1
-# Seconds in which the database must answer a cancellation. The request needs a new
-# connection, and without it a statement continues on the server. psycopg gives its own
-# cancellations the same time.
+# Seconds that the database has to respond to a cancel request. The request needs a new
+# connection, and without it the statement keeps running on the server. psycopg uses the
+# same timeout for its own cancellations.
 CANCEL_TIMEOUT = 5
-# Seconds after the cancellation until a connection that is still busy is closed.
+# Seconds to wait after cancelling, before closing a connection that is still busy.
 CLOSE_DELAY = 1
-# Seconds between two looks at a COPY that has no lock to wait for.
+# Seconds between polls of a COPY that holds no lock that we could wait for.
 _POLL_INTERVAL = 0.01
-# Iterations of the event loop in which a task notices the end of its socket and stops
-# watching it. Versions of psycopg that wait through `asyncio.wait_for` need about five.
+# Event loop iterations allowed for a task to notice that its socket is shut down and
+# stop watching it. psycopg versions that use `asyncio.wait_for` need about five.
 _WAKE_UP_ITERATIONS = 20
 # The value of libpq's PQtransactionStatus during a statement or COPY.
 _ACTIVE = 1
 
 
 def psycopg_can_cancel() -> bool:
-    """Whether psycopg has a cancellation with a timeout, as 3.2 has with libpq 17.
+    """Whether psycopg can cancel with a timeout, as 3.2 can with libpq 17.
 
-    Otherwise `cancel_safe` is missing or calls `cancel`, which can keep the GIL for as
-    long as the database is silent.
+    Otherwise, `cancel_safe` is missing or calls `cancel`, which can hold the GIL for as
+    long as the database is unresponsive.
     """
     capabilities = getattr(importlib.import_module("psycopg"), "capabilities", None)
     return capabilities is not None and bool(capabilities.has_cancel_safe())
 
 
 def free_psycopg(db: Any) -> None:
-    """Ends a statement, stream or COPY that would block the rollback."""
+    """Stops a statement, stream or COPY that would block the rollback."""
     if _is_free_within(db, CANCEL_DELAY):
         return
-    # An error leads to the close, because a cancellation that has timed out could
-    # still arrive, and end a statement of the connection's next user.
+    # On any error, close the connection, because a cancel request that timed out could
+    # still arrive and cancel a statement from the connection's next user.
     with contextlib.suppress(Exception):
         _cancel(db)
         if _is_free_within(db, CLOSE_DELAY):
             return
-        # The first cancellation may have arrived before its statement.
+        # The first cancel request may have arrived before the statement did.
         _cancel(db)
     shut_down(db)
-    # Another thread must leave libpq before `finish` frees the connection. It stays
-    # busy only with a stream or COPY that does not use the socket.
+    # Other threads must leave libpq before `finish` frees the connection. It only stays
+    # busy if a stream or COPY is not using the socket.
     _is_free_within(db, CLOSE_DELAY)
     # `close` could return the connection to a pool.
     db.pgconn.finish()
@@ -66,7 +66,7 @@ def _is_free_within(db: Any, seconds: float) -> bool:
     if not db.lock.acquire(timeout=seconds):
         return False
     try:
-        # In older versions of psycopg, a COPY does not keep the lock.
+        # In older versions of psycopg, a COPY does not hold the connection's lock.
         while db.info.transaction_status == _ACTIVE:
             if time.monotonic() >= deadline:
                 return False
@@ -82,7 +82,7 @@ def _cancel(db: Any) -> None:
 
 
 async def free_psycopg_async(db: Any) -> None:
-    """Like `free_psycopg`. If the task is cancelled meanwhile, it closes `db`."""
+    """Like `free_psycopg`, but also closes `db` if the task is cancelled."""
     try:
         if await _is_free_within_async(db, CANCEL_DELAY):
             return
@@ -113,10 +113,10 @@ async def _cancel_async(db: Any) -> None:
 
 
 async def close_psycopg_async(db: Any) -> None:
-    """Closes the connection once the event loop does not watch its descriptor.
+    """Closes the connection once the event loop has stopped watching its descriptor.
 
-    The loop would otherwise take the next socket with that number for this one, and
-    never report its events.
+    Otherwise, the loop would mistake the next socket with the same number for this one,
+    and never report its events.
     """
     is_closed = asyncio.Event()
     wait = db.wait
@@ -125,8 +125,8 @@ async def close_psycopg_async(db: Any) -> None:
         await is_closed.wait()
         return await wait(*args, **kwargs)
 
-    # psycopg watches the descriptor only inside `wait`. Running calls end after the
-    # shutdown, and new ones are held back until they fail without a descriptor.
+    # psycopg only watches the descriptor inside `wait`. The shutdown ends the calls in
+    # progress, and new ones are held back until the descriptor is gone, so they fail.
     db.wait = wait_after_close
     shut_down(db)
     try:
@@ -143,25 +143,25 @@ async def _let_other_tasks_run() -> None:
 
 
 def shut_down(db: Any) -> None:
-    """Makes each use of a psycopg connection's socket fail, and frees nothing."""
+    """Makes all I/O on a psycopg connection's socket fail, without freeing anything."""
     # A connection that is already closed raises an error.
     with contextlib.suppress(Exception):
-        # This needs no new descriptor, so it also works at the limit of open files.
-        # gevent and eventlet leave this class alone.
+        # This needs no new descriptor, so it works even at the open file limit. gevent
+        # and eventlet do not patch this class.
         borrowed = _socket.socket(fileno=db.fileno())
         try:
             borrowed.shutdown(socket.SHUT_RDWR)
         finally:
             borrowed.detach()
-        # A reader would first get all data that has already arrived. It can close its
-        # descriptor meanwhile, so this needs a duplicate.
+        # Drain the socket, or a reader would first get all buffered data. The reader
+        # may close its descriptor in the meantime, so use a duplicate.
         with socket.socket(fileno=socket.dup(db.fileno())) as duplicate:
             while duplicate.recv(65536):
                 pass
 
 
 async def uninterrupted(work: Coroutine[Any, Any, None]) -> None:
-    """Runs `work` to its end. Like a TaskGroup, it raises a cancellation only then."""
+    """Runs `work` to completion, deferring any cancellation as a TaskGroup does."""
     task = asyncio.create_task(work)
     cancellation = None
     while not task.done():
@@ -175,32 +175,32 @@ async def uninterrupted(work: Coroutine[Any, Any, None]) -> None:
 
 
 class Canceller:
-    """What a driver does if a task is cancelled during a statement.
+    """Describes what a driver does if a task is cancelled during a statement.
 
-    This class is for drivers that send no request for that, such as those of MySQL.
+    This base class covers drivers that send no cancel request, such as MySQL's.
     """
 
     def __init__(self, connection: Any = None) -> None:
         self.connection = connection
 
     def can_block_loop(self) -> bool:
-        """Whether the cancellation of a task can stop all others."""
+        """Whether cancelling one task can stall all the others."""
         return False
 
     def is_pending(self) -> bool:
-        """Whether a cancellation has outlasted its task. A rollback waits for it."""
+        """Whether a cancellation has outlived its task. A rollback waits for it."""
         return False
 
     async def wait(self) -> None:
         """Waits until no cancellation is pending."""
 
     def disconnect(self) -> bool:
-        """Ends the driver's waits for the database. Returns False if it cannot."""
+        """Aborts the driver's waits for the database. Returns False if it cannot."""
         return False
 
 
 class PsycopgCanceller(Canceller):
-    """psycopg cancels the statement inside the task, and then waits for its end."""
+    """psycopg cancels the statement within the task, and waits for it to finish."""
 
     def can_block_loop(self) -> bool:
         return not psycopg_can_cancel()
@@ -213,19 +213,19 @@ class PsycopgCanceller(Canceller):
 class AsyncpgCanceller(Canceller):
     """asyncpg cancels the statement in the background, without a timeout.
 
-    It has no public way to ask for the result, so this class asks as its pool does.
+    There is no public API for the result, so we check it the way asyncpg's pool does.
     """
 
     def is_pending(self) -> bool:
         db = self.connection
-        # A connection of a pool raises an error here after it has broken.
+        # A pooled connection raises an error here once it is broken.
         with contextlib.suppress(Exception):
             return not db.is_closed() and db._protocol._is_cancelling()
         return False
 
     async def wait(self) -> None:
         if self.is_pending():
-            # After a failed cancellation, the rollback fails, too.
+            # If the cancellation failed, the rollback will fail too.
             with contextlib.suppress(Exception):
                 await self.connection._protocol._wait_for_cancellation()
 
@@ -233,6 +233,6 @@ class AsyncpgCanceller(Canceller):
         with contextlib.suppress(Exception):
             transport = self.connection._transport
             self.connection.terminate()
-            # In some versions, `terminate` does nothing while a `close` waits.
+            # In some versions, `terminate` does nothing while a `close` is pending.
             transport.abort()
         return True

@@ -1,8 +1,9 @@
-"""Runs the steps of the SQL fence on a connection of a blocking driver.
+"""Runs the steps of the SQL fence on a blocking connection.
 
 `Steps` is a generator that yields statements and receives their results. A `Passage`
-has what the database reported when a transaction passed the fence. The *tag* shows
-whether that transaction is still open: its id in PostgreSQL, and otherwise a savepoint.
+holds what the database reported when a transaction passed the fence. The tag shows
+whether that transaction is still open: in PostgreSQL it is the transaction's id, and
+elsewhere a savepoint.
 """
 
 import contextlib
@@ -20,10 +21,10 @@ END_IT_FIRST = (
     "call commit() or rollback() first, even after a read. If fenced() calls are "
     "nested, pass all the locks to the outer call instead"
 )
-# Values of libpq's PQtransactionStatus: active, in a transaction, and in a failed one.
+# libpq's PQtransactionStatus values for active, in a transaction, and in a failed one.
 OPEN_IN_LIBPQ = (1, 2, 3)
 _PARAMETER = re.compile(r":(\w+)")
-# By the package of a driver, or by the name that Django or SQLAlchemy gives a database.
+# Keyed by the driver's package, or by Django's or SQLAlchemy's name for the database.
 DIALECTS: dict[str, Dialect] = {
     "postgresql": "postgresql",
     "psycopg": "postgresql",
@@ -38,11 +39,11 @@ DIALECTS: dict[str, Dialect] = {
 
 
 class Database:
-    """A DB-API connection. The subclasses can also own a transaction."""
+    """A DB-API connection. Subclasses can also manage a transaction."""
 
-    # What `fenced` gives its block.
+    # The object that `fenced` passes to its `with` block.
     handle: Any = None
-    # Whether the fenced block is a savepoint in the transaction of a test.
+    # Whether the fenced transaction is a savepoint inside a test's transaction.
     is_in_test = False
 
     def __init__(self, connection: Any, dialect: Dialect) -> None:
@@ -52,7 +53,7 @@ class Database:
 
     def run(self, statement: str, values: Mapping[str, object]) -> Result:
         with contextlib.closing(self.cursor()) as cursor:
-            # In sqlite3 and psycopg 3, the program may have chosen rows of any class.
+            # In sqlite3 and psycopg 3, the application may have chosen any row class.
             if self.dialect == "sqlite":
                 cursor.row_factory = None
             elif hasattr(cursor, "pgresult"):
@@ -82,15 +83,15 @@ class Database:
             return outcome
 
     def create(self, work: Steps[None]) -> None:
-        """Creates the table. A subclass commits a transaction that this has begun."""
+        """Creates the table. Subclasses commit any transaction that this begins."""
         self.perform(work)
 
     def driver_connection(self) -> Any:
-        """The driver's own connection, below any wrapper of a framework."""
+        """The driver's own connection, underneath any framework wrapper."""
         return self.connection
 
     def is_open(self) -> bool:
-        """Whether the connection has a transaction."""
+        """Whether the connection has an open transaction."""
         if self.dialect == "mysql":
             return self.perform(steps.is_open_in_mysql())
         if self.dialect == "sqlite":
@@ -99,14 +100,14 @@ class Database:
         return self.driver_connection().info.transaction_status in OPEN_IN_LIBPQ
 
     def present(self, presentations: list[steps.Presentation]) -> Passage:
-        """Records the tokens in the fence's table. Raises if the fence refuses one."""
+        """Records the tokens in the fence's table. Raises if the fence rejects one."""
         refuse_pipeline(self.driver_connection())
         return self.perform(steps.present(self.dialect, presentations))
 
     def transaction(self) -> contextlib.AbstractContextManager[None]:
-        """Encloses the outermost transaction. Only a subclass can begin one.
+        """Opens the outermost transaction, which only a subclass can do.
 
-        It refuses an open transaction, and leaves it untouched.
+        If a transaction is already open, this raises without touching it.
         """
         raise TypeError(
             f"fenced() cannot begin a transaction on {type(self.connection).__name__}; "
@@ -117,7 +118,7 @@ class Database:
         self.perform(steps.set_tag(self.dialect))
 
     def after_block(self) -> None:
-        """Lets a framework finish the program's block before the tag is checked."""
+        """Lets a framework finish the application's work before the tag is checked."""
 
 
 class _Driver(Database):
@@ -126,8 +127,8 @@ class _Driver(Database):
     remedy = END_IT_FIRST
 
     def create(self, work: Steps[None]) -> None:
-        # The call must not leave a new transaction open. SQLite commits a CREATE
-        # outside a transaction by itself. MySQL does not if it denies the statement.
+        # This call must not leave a new transaction open. SQLite automatically commits
+        # a CREATE outside a transaction, but MySQL does not if it denies the statement.
         begins = self.dialect != "sqlite" and not self.is_open()
         with self.transaction() if begins else contextlib.nullcontext():
             self.perform(work)
@@ -146,13 +147,13 @@ class _Driver(Database):
             is_closed = getattr(self.connection, "closed", False)
             # A broken connection must not hide the outcome of the transaction.
             with contextlib.suppress(Exception):
-                # In MySQL and SQLite, the change would commit an open transaction.
+                # In MySQL and SQLite, changing this would commit an open transaction.
                 if had_autocommit and not (is_closed or self.is_open()):
                     self.set_autocommit(True)
 
     @contextlib.contextmanager
     def block(self) -> Iterator[None]:
-        """Begins a transaction. Commits it, or rolls it back after an exception."""
+        """Runs a transaction that commits on success, or rolls back on an exception."""
         try:
             self.begin()
             yield
@@ -182,7 +183,7 @@ class _Psycopg(_Driver):
 
     @contextlib.contextmanager
     def block(self) -> Iterator[None]:
-        # psycopg's block refuses commit() and rollback() before they take effect.
+        # psycopg's block rejects commit() and rollback() before they take effect.
         with self.connection.transaction():
             try:
                 yield
@@ -190,7 +191,7 @@ class _Psycopg(_Driver):
                 free_psycopg(self.connection)
                 raise
             return
-        # That block has swallowed `psycopg.Rollback`.
+        # psycopg's transaction block has swallowed `psycopg.Rollback`.
         raise UnsafeTransaction(steps.ENDED)
 
 
@@ -219,7 +220,7 @@ class _Sqlite(_Driver):
         self.connection.isolation_level = None if is_on else "DEFERRED"
 
 
-# By the package of the connection's class.
+# Keyed by the package that defines the connection's class.
 DRIVERS: dict[str, type[Database]] = {
     "psycopg": _Psycopg,
     "psycopg2": _Driver,
@@ -230,7 +231,7 @@ DRIVERS: dict[str, type[Database]] = {
 
 
 def packages_of(connection: object) -> list[str]:
-    """The packages of an object's class and of its base classes."""
+    """The packages that define an object's class and its base classes."""
     return [base.__module__.partition(".")[0] for base in connection.__class__.__mro__]
 
 
@@ -243,9 +244,9 @@ def dialect_of(name: str) -> Dialect:
 
 
 def psycopg_cursor(connection: Any, plain: type, client_side: type) -> Any:
-    """Ignores the connection's cursor class, which may have other placeholders.
+    """Ignores the connection's cursor class, which may use different placeholders.
 
-    Only client-side binding is kept, because a pooler may need it.
+    Only client-side binding is preserved, because a connection pooler may need it.
     """
     factory = connection.cursor_factory
     binds_in_client = isinstance(factory, type) and issubclass(factory, client_side)
@@ -263,7 +264,7 @@ def positional(
 
 
 def refuse_pipeline(connection: object) -> None:
-    """A pipeline delays results, and looks like a transaction even with autocommit."""
+    """Pipeline mode delays results, and looks like a transaction even in autocommit."""
     if getattr(getattr(connection, "pgconn", None), "pipeline_status", 0):
         raise UnsafeTransaction(
             "the connection is in pipeline mode; call db.pipeline() inside the fenced "

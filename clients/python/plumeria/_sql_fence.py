@@ -1,7 +1,7 @@
 """The steps of the SQL fence, without I/O. spec/fence.sql describes them.
 
-Each generator yields statements and receives their results, so blocking and
-asynchronous drivers share it.
+Each generator yields statements and receives their results, so that blocking and
+asynchronous drivers can share it.
 """
 
 import contextlib
@@ -37,7 +37,7 @@ class TokenRegressed(PlumeriaError):
 
 
 class Suspended(Unavailable):
-    """A lock became suspended before the program's block. `fenced` begins again."""
+    """A lock was suspended before the `with` block started, so `fenced` starts over."""
 
 
 class Result(NamedTuple):
@@ -49,24 +49,25 @@ class Result(NamedTuple):
 # result, or raises the driver's error.
 type Steps[T] = Generator[tuple[str, Mapping[str, object]], Result, T]
 
-# Slot in the row of a lock. A semaphore of the same name has the slots from 0.
+# The slot number in a lock's row. A semaphore with the same name uses slots from 0 up.
 _NO_SLOT = -1
-# Most rows in one statement. It fits the largest lock set, and limits the number of
-# statements that a driver prepares.
+# Maximum rows per statement. This fits the largest lock set, and limits how many
+# statements a driver prepares.
 _BATCH_MAX = 64
-# Error numbers of MySQL.
+# MySQL error numbers.
 _ACCESS_DENIED = 1142
 _NO_SUCH_TABLE = 1146
 _NO_SUCH_SAVEPOINT = 1305
 _IN_TRANSACTION = 1568
-# SQLSTATE of PostgreSQL for a statement after a failed one.
+# PostgreSQL's SQLSTATE for any statement that follows a failed one.
 _IN_FAILED_TRANSACTION = "25P02"
 _UNDEFINED_TABLE = "42P01"
-# SQLSTATE of a statement that would change one row twice.
+# SQLSTATE for a statement that would change one row twice.
 _CARDINALITY_VIOLATION = "21000"
 # Serialization failures and deadlocks, in both databases.
 _CONFLICTS = ("40001", "40P01", 1020, 1213)
-# IF NOT EXISTS alone needs the privilege CREATE, and fails in a race of two workers.
+# IF NOT EXISTS alone would require the CREATE privilege, and can fail when two workers
+# race.
 _IF_ABSENT = f"""DO $$ BEGIN
     IF to_regclass('{{schema}}.plumeria_fences') IS NOT NULL THEN RETURN; END IF;
     {sql.POSTGRESQL_CREATE_IN_SCHEMA};
@@ -120,16 +121,16 @@ class Presentation(NamedTuple):
 
 
 class Passage(NamedTuple):
-    """What the database has said about a transaction that passed the fence."""
+    """What the database reported about a transaction that passed the fence."""
 
-    # Id of the transaction in PostgreSQL.
+    # The transaction's id, in PostgreSQL.
     tag: str | None = None
-    # Setting of the connection in MySQL.
+    # The connection's autocommit setting, in MySQL.
     autocommit: bool = False
 
 
 def presentations_of(locks: Iterable[Held | Revocation]) -> list[Presentation]:
-    """Refuses lost locks. The order of the rows avoids deadlocks in the database."""
+    """Rejects lost locks, and sorts the rest to avoid deadlocks in the database."""
     return sorted(map(_presentation, locks), key=lambda it: (it.name, it.slot))
 
 
@@ -139,7 +140,8 @@ def _presentation(held: Held | Revocation) -> Presentation:
             "held must be the value from `with client.lock(...) as held`, or "
             f"`*held.values()` for a lock set, not {type(held).__name__}"
         )
-    # The token comes first: a token that is read after the release may be shared.
+    # Read the token first, because one that is read after the release may not be
+    # unique.
     token = held.token
     slot = getattr(held, "slot", _NO_SLOT)
     if not isinstance(held, Revocation):
@@ -156,7 +158,7 @@ def _presentation(held: Held | Revocation) -> Presentation:
 
 
 def with_grace(presentations: list[Presentation]) -> list[Held]:
-    """The locks that need a confirmation before the transaction begins."""
+    """The locks that must be confirmed before the transaction begins."""
     locks = [presentation.held for presentation in presentations]
     return [held for held in locks if isinstance(held, Held) and held._has_grace]
 
@@ -164,8 +166,8 @@ def with_grace(presentations: list[Presentation]) -> list[Held]:
 def _check(held: Held) -> None:
     """Raises unless the lock is valid.
 
-    If the program sees a suspension, it must confirm the use afterwards (C14). This
-    check does not have that effect.
+    Once the application has seen a suspension, it must confirm the acquisition (C14).
+    This check does not trigger that rule.
     """
     if not (isinstance(held, Held) and held._has_grace):
         held.check()
@@ -185,7 +187,7 @@ def _lost(held: Held | Revocation, reason: str) -> LockLost:
 
 
 def present(dialect: Dialect, presentations: list[Presentation]) -> Steps[Passage]:
-    """Locks and raises the rows. Raises unless all locks pass and are still valid."""
+    """Locks and updates the fence rows. Raises unless all locks pass and are valid."""
     try:
         if dialect == "mysql":
             passage = yield from _present_in_mysql(presentations)
@@ -196,7 +198,7 @@ def present(dialect: Dialect, presentations: list[Presentation]) -> Steps[Passag
     except Exception as error:
         is_missing = _has_code(error, _UNDEFINED_TABLE, _NO_SUCH_TABLE)
         if error.args and (is_missing or "no such table" in str(error)):
-            # The error keeps its class, because programs may catch that.
+            # Keep the error's class, because applications may catch it.
             error.args = (
                 *error.args[:-1],
                 f"{_MISSING_TABLE} (cause: {error.args[-1]})",
@@ -266,12 +268,12 @@ def _present_in_sqlite(presentations: list[Presentation]) -> Steps[Passage]:
 
 
 def _present_in_mysql(presentations: list[Presentation]) -> Steps[Passage]:
-    """MySQL and MariaDB. They write to the newest row, but may read from a snapshot.
+    """MySQL and MariaDB write to the newest row, but may read from a snapshot.
 
-    Each fenced transaction increments `uses`. So the snapshot contains all earlier
-    fenced transactions exactly if it shows the same `uses` as the newest row.
+    Each fenced transaction increments `uses`, so the snapshot includes all earlier
+    fenced transactions if and only if it shows the same `uses` as the newest row.
     """
-    # Bytes do not depend on the character set of the connection.
+    # Pass bytes, which do not depend on the connection's character set.
     rows = [(it, it.values() | {"name": it.name.encode()}) for it in presentations]
     # The first SELECT takes the snapshot, so all rows must be locked before it.
     for _, values in rows:
@@ -299,7 +301,7 @@ def _present_in_mysql(presentations: list[Presentation]) -> Steps[Passage]:
 def _own_row(
     rows: list[tuple[Any, ...]], presentation: Presentation
 ) -> tuple[Any, ...]:
-    """The only row. Its first column must be the name, or two locks share a fence."""
+    """Returns the only row. It must start with the name, or two locks share a fence."""
     name = presentation.name
     if [row[0] for row in rows] not in ([name], [name.encode()]):
         raise UnsafeTransaction(_WRONG_TABLE)
@@ -307,16 +309,17 @@ def _own_row(
 
 
 def _judge(presentation: Presentation, seen: int, written: int) -> None:
-    """Raises if a conflicting holder with a greater token has passed the fence."""
+    """Raises if a conflicting holder with a higher token has passed the fence."""
     held = presentation.held
     name = presentation.name
     token = presentation.token
     greatest = written if presentation.is_reader else seen
-    # Only the fake locks of tests have the attribute `_passes_each_fence`.
+    # Only fake locks have the `_passes_each_fence` attribute.
     if greatest <= token or getattr(held, "_passes_each_fence", False):
         return
-    # A lock that is valid after the refusal was valid at the refusal. The program
-    # gets this answer, so the acquisition of a suspended lock then ends as lost.
+    # If the lock is valid now, it was also valid when the fence rejected it. The
+    # application sees the result of this check, so a suspended lock is then reported as
+    # lost.
     is_valid = held.valid_for > 0 if isinstance(held, Revocation) else held.valid
     start = f'lock "{name}": the fence has token {greatest}'
     error: StaleToken | TokenRegressed
@@ -369,7 +372,7 @@ def has_tag(dialect: Dialect, passage: Passage) -> Steps[bool]:
 
 @contextlib.contextmanager
 def explaining_abort() -> Iterator[None]:
-    """Explains PostgreSQL's refusal of a statement that follows a failed one."""
+    """Explains PostgreSQL's error for a statement that follows a failed one."""
     try:
         yield
     except Exception as error:
@@ -379,7 +382,7 @@ def explaining_abort() -> Iterator[None]:
 
 
 def is_open_in_mysql() -> Steps[bool]:
-    """Whether the connection has a transaction. Its drivers cannot tell."""
+    """Whether a transaction is open, which MySQL's drivers cannot report."""
     try:
         yield sql.MYSQL_OUTERMOST, {}
     except Exception as error:
@@ -390,7 +393,7 @@ def is_open_in_mysql() -> Steps[bool]:
 
 
 def create(dialect: Dialect, schema: str | None) -> Steps[None]:
-    """Creates the table, unless the connection already reaches one."""
+    """Creates the table, unless one is already visible to the connection."""
     if schema is not None:
         if dialect != "postgresql":
             raise InvalidArgument(f"schema= requires PostgreSQL, not {dialect}")
@@ -417,12 +420,12 @@ def create(dialect: Dialect, schema: str | None) -> Steps[None]:
 
 
 def is_conflict(error: BaseException) -> bool:
-    """Whether the transaction has failed only because of a concurrent one."""
+    """Whether the transaction failed only because of a concurrent one."""
     return _has_code(error, *_CONFLICTS)
 
 
 def _has_code(error: BaseException, *codes: int | str) -> bool:
-    """Frameworks keep the driver's error as the cause or the argument of their own."""
+    """Frameworks wrap the driver's error, as either the cause or an argument."""
     states = (getattr(error, name, None) for name in ("sqlstate", "pgcode"))
     if any(own in codes for own in (*error.args[:1], *states)):
         return True

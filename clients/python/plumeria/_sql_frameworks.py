@@ -1,4 +1,4 @@
-"""Runs the steps of the SQL fence in the transactions of Django and SQLAlchemy."""
+"""Runs the steps of the SQL fence in Django and SQLAlchemy transactions."""
 
 import contextlib
 import importlib
@@ -39,7 +39,7 @@ _SEVERAL_BINDS = (
     "fenced() for each database, with a session bound only to that one"
 )
 
-# Transactions of SQLAlchemy that a test has declared, and that have no fenced block.
+# SQLAlchemy transactions declared by a test, with no fenced transaction open in them.
 test_transactions: weakref.WeakSet[Any] = weakref.WeakSet()
 
 
@@ -60,7 +60,7 @@ class Django(Database):
         self.is_in_test = db.in_atomic_block
         with contextlib.ExitStack() as stack:
             try:
-                # A durable block refuses any enclosing one, except that of a TestCase.
+                # A durable block rejects any enclosing block except a TestCase's.
                 stack.enter_context(atomic(using=db.alias, durable=True))
             except RuntimeError as error:
                 raise UnsafeTransaction(_ENCLOSED_IN_DJANGO) from error
@@ -72,11 +72,14 @@ class Django(Database):
 
 
 class Alchemy(Database):
-    """A `Connection` or `Session` of SQLAlchemy. It must see the statements, to commit
-    them. Sessions keep the objects that they have loaded, also before the fence."""
+    """A SQLAlchemy `Connection` or `Session`.
+
+    It only commits statements that it has seen. Sessions cache the objects that they
+    load, even from before the fence.
+    """
 
     def __init__(self, owner: Any) -> None:
-        # A call of a `scoped_session` returns the current session.
+        # Calling a `scoped_session` returns the current session.
         owner = owner() if callable(owner) else owner
         self.is_session = hasattr(owner, "expire_all")
         self.bind = _only_bind(owner) if self.is_session else owner
@@ -94,7 +97,7 @@ class Alchemy(Database):
 
     def create(self, work: Steps[None]) -> None:
         owner = self.connection
-        # The commit of a session would also write the program's changes.
+        # Committing a session would also write the application's changes.
         is_open = owner.in_transaction() or (self.is_session and owner.dirty)
         with contextlib.nullcontext() if is_open else owner.begin():
             self.perform(work)
@@ -120,13 +123,13 @@ class Alchemy(Database):
 
     @contextlib.contextmanager
     def transaction(self) -> Iterator[None]:
-        # A session joins the transaction of a `Connection` that is its bind.
+        # A session joins the transaction of the `Connection` that it is bound to.
         outer = getattr(self.bind, "get_transaction", lambda: None)()
         self.is_in_test = outer is not None and outer in test_transactions
         is_open = self.is_session and self.connection.in_transaction()
         if is_open or (outer is not None and not self.is_in_test):
             raise UnsafeTransaction(ENCLOSED + END_IT_FIRST)
-        # The rollback after a later refusal would discard the changes.
+        # If the fence rejected us later, the rollback would discard these changes.
         sessions = self.unchanged_sessions()
         try:
             with contextlib.ExitStack() as stack:
@@ -137,19 +140,20 @@ class Alchemy(Database):
                 stack.enter_context(self.one_connection())
                 yield
         except BaseException:
-            # After a commit inside the block, no rollback makes the objects expire.
+            # After a commit inside the `with` block, no rollback expires the objects.
             for session in sessions:
                 session.expire_all()
             raise
 
     @contextlib.contextmanager
     def savepoint(self, outer: Any) -> Iterator[Any]:
-        """Stands for the transaction in a test. A nested call is refused meanwhile."""
+        """Stands in for the transaction in a test, and rejects nested calls."""
         test_transactions.remove(outer)
         try:
             driver = self.bind.connection.driver_connection
             if self.dialect == "sqlite" and not driver.in_transaction:
-                # The driver delays BEGIN, and the end of a first savepoint commits.
+                # The driver defers BEGIN, so releasing the first savepoint would
+                # commit.
                 self.bind.exec_driver_sql("BEGIN")
             with self.bind.begin_nested() as savepoint:
                 yield savepoint
@@ -158,7 +162,7 @@ class Alchemy(Database):
 
     @contextlib.contextmanager
     def one_connection(self) -> Iterator[None]:
-        """Refuses a second connection, which a session's own `get_bind` can choose."""
+        """Rejects a second connection, which a custom `Session.get_bind` can pick."""
         event = importlib.import_module("sqlalchemy.event")
         own = self.core()
 
@@ -192,7 +196,7 @@ class Alchemy(Database):
 
 
 def _only_bind(session: Any) -> Any:
-    """The engine or connection of a `Session` that has one database."""
+    """The engine or connection of a `Session` that is bound to a single database."""
     # The attribute is private before SQLAlchemy 2.1.
     binds = getattr(session, "binds", None) or getattr(session, "_Session__binds", {})
     if len({bind.engine for bind in (session.bind, *binds.values()) if bind}) > 1:
@@ -201,7 +205,7 @@ def _only_bind(session: Any) -> Any:
 
 
 def _sessions_of(connection: Any) -> list[Any]:
-    """The sessions that use a `Connection`. SQLAlchemy has no public way to ask."""
+    """The sessions that use a `Connection`. SQLAlchemy has no public API for this."""
     registry = getattr(sys.modules.get("sqlalchemy.orm.session"), "_sessions", None)
     # valuerefs() makes a copy, so other threads can create sessions meanwhile.
     sessions = [reference() for reference in registry.valuerefs()] if registry else []

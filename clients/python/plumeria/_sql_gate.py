@@ -1,6 +1,7 @@
-"""Keeps the tasks of a fenced block from using its transaction after the block's end.
+"""Keeps tasks from using a fenced transaction after its `with` block has exited.
 
-Such a statement would commit without a fence, or join the connection's next user.
+Such a statement would commit without a fence, or join the transaction of the
+connection's next user.
 """
 
 import asyncio
@@ -41,24 +42,25 @@ async def _ends_within(work: Coroutine[Any, Any, None], seconds: float) -> bool:
 
 
 class Gate:
-    """Admits the statements of one transaction."""
+    """Decides which statements may run in one transaction."""
 
     def __init__(self) -> None:
         self.is_open = True
-        # The task of each admitted statement, or None for a synchronous call, with the
-        # number of its earlier cancellations.
+        # For each admitted statement: its task (None for a synchronous call), and how
+        # many times that task had been cancelled before.
         self._running: list[tuple[asyncio.Task[Any] | None, int]] = []
         self._has_ended_one = asyncio.Event()
-        # The task that ends the block.
+        # The task that exits the `with` block.
         self._owner: object = None
-        # The block's exception, if it has led to a disconnect. A rollback then fails.
+        # The application's exception, if it led to a disconnect. The rollback then
+        # fails.
         self.cause_of_disconnect: BaseException | None = None
-        # The task that checks the transaction after its block.
+        # The task that checks the transaction after the `with` block.
         self.checker: object = None
 
     @contextlib.contextmanager
     def admit(self, task: asyncio.Task[Any] | None = None) -> Iterator[None]:
-        """Encloses one statement."""
+        """Wraps one statement."""
         is_checker = self.checker and asyncio.current_task() is self.checker
         if not (self.is_open or is_checker):
             raise UnsafeTransaction(_LATE)
@@ -73,7 +75,7 @@ class Gate:
 
     @contextlib.asynccontextmanager
     async def block(self, canceller: Canceller) -> AsyncIterator[None]:
-        """Encloses the program's block. No admitted statement outlasts its end."""
+        """Wraps the application's `with` block. No admitted statement outlives it."""
         try:
             try:
                 yield
@@ -82,15 +84,15 @@ class Gate:
                 self._owner = asyncio.current_task()
             await self._wait_for_others()
         except BaseException as error:
-            # A rollback fails or waits while a statement runs.
+            # A rollback fails or blocks while a statement is running.
             if self._others() or canceller.is_pending():
                 await uninterrupted(self._end_statements(canceller, error))
             raise
 
     def _others(self) -> list[asyncio.Task[Any]]:
-        """The tasks with a running statement, except the task that ends the block.
+        """The tasks running a statement, except the one that exits the `with` block.
 
-        That task can be in a statement of a suspended generator, and must not wait
+        That task may have a statement open in a suspended generator, and must not wait
         for itself.
         """
         return [task for task, _ in self._running if task and task is not self._owner]
@@ -101,24 +103,24 @@ class Gate:
             await self._has_ended_one.wait()
 
     async def _end_statements(self, canceller: Canceller, error: BaseException) -> None:
-        """Ends the statements of a block that has failed or was cancelled."""
+        """Stops the remaining statements after a failure or cancellation."""
         if canceller.can_block_loop():
-            # A statement must end without a cancellation, by itself or with its socket.
+            # We cannot cancel, so statements must finish or lose their socket.
             if not await _ends_within(self._wait_for_others(), CLOSE_DELAY):
                 canceller.disconnect()
                 self.cause_of_disconnect = error
                 await _ends_within(self._wait_for_others(), CLOSE_DELAY)
         elif isinstance(error, Exception):
-            # A cancellation ends whole tasks, so short statements may finish first.
+            # Cancelling kills entire tasks, so let short statements finish first.
             await _ends_within(self._wait_for_others(), CANCEL_DELAY)
 
         if await _ends_within(self._cancel_others(canceller), CANCEL_TIMEOUT):
             return
 
-        # The cancellation has timed out, and the block keeps its lock while it waits.
+        # The cancellation has timed out, and the lock is still held while we wait.
         if canceller.disconnect():
             self.cause_of_disconnect = error
-            # SQLAlchemy can still wait for the cancellation, to close gracefully.
+            # SQLAlchemy may still be waiting for the cancellation, to close gracefully.
             for task in self._others():
                 task.cancel()
         await self._wait_for_others()
@@ -133,7 +135,7 @@ class Gate:
         await canceller.wait()
 
     def guarded(self, method: Any) -> Any:
-        """Makes each call of a method a statement."""
+        """Wraps a method so that each call counts as a statement."""
 
         def call(*args: Any, **kwargs: Any) -> Any:
             if method.__name__ == "commit":
@@ -146,7 +148,7 @@ class Gate:
         return call
 
     async def rows(self, cursor: Any) -> AsyncIterator[Any]:
-        """Iterates until the block ends. `admit` would cost too much for each row."""
+        """Iterates while the gate is open. Calling `admit` per row is too slow."""
         if self.is_open:
             async for row in cursor:
                 yield row
@@ -161,9 +163,9 @@ class Gate:
             return self._derived(await statement)
 
     def _derived(self, result: Any) -> Any:
-        """Puts the result of a call behind the gate if it can run statements.
+        """Puts a call's result behind the gate if it can run statements.
 
-        Cursors, prepared statements and a session's connection can do that.
+        This applies to cursors, prepared statements and a session's connection.
         """
         methods = ("executemany", "exec_driver_sql")
         is_handle = any(hasattr(type(result), name) for name in methods)
@@ -171,14 +173,14 @@ class Gate:
 
 
 class View:
-    """A connection, session or cursor whose methods ask the gate."""
+    """A connection, session or cursor whose methods go through the gate."""
 
     def __init__(self, target: Any, gate: Gate) -> None:
-        # A named cursor of psycopg ends with its transaction. Its FETCH or CLOSE would
-        # then abort the transaction of the connection's next user.
+        # A named psycopg cursor ends with its transaction. A later FETCH or CLOSE would
+        # abort the transaction of the connection's next user.
         expires = not getattr(target, "withhold", True)
         vars(self).update(_target=target, _gate=gate, _expires=expires)
-        # A cursor's methods for rows cannot write. The `fetchmany` of asyncpg can.
+        # A cursor's fetch methods cannot write, but asyncpg's `fetchmany` can.
         if hasattr(target, "fetchone") and not hasattr(target, "withhold"):
             for name in ("fetchone", "fetchmany", "fetchall"):
                 vars(self)[name] = getattr(target, name)

@@ -1,4 +1,4 @@
-"""The statements of spec/fence.sql, which explains them."""
+"""Copies of the statements in spec/fence.sql, which explains them."""
 
 POSTGRESQL_CREATE = """\
 DO $$ DECLARE other TEXT; BEGIN

@@ -13,8 +13,8 @@ import sys
 from plumeria._mistakes import UnsafeTransaction
 from plumeria._sql_drivers import packages_of
 
-# By package: the library's name, the attribute with its version, and the minimum.
-# PyMySQL's `__version__` imitates that of mysqlclient.
+# For each package: the library's name, its version attribute, and the minimum version.
+# PyMySQL's `__version__` imitates mysqlclient's.
 _OLDEST = {
     "asyncpg": ("asyncpg", "__version__", "0.30"),
     "django": ("Django", "__version__", "4.2"),
@@ -25,7 +25,7 @@ _OLDEST = {
     "sqlalchemy": ("SQLAlchemy", "__version__", "1.4.46"),
     "tortoise": ("Tortoise", "__version__", "0.25"),
 }
-# By package: the highest supported version, and the internals that the fence uses.
+# For each package: the highest supported version, and the internals the fence uses.
 _HIGHEST = {
     "asyncpg": (
         "0.32",
@@ -53,7 +53,7 @@ _HIGHEST = {
 
 
 def check_version(connection: object) -> None:
-    """Raises if the connection belongs to an unusable version of its library."""
+    """Raises if the connection belongs to an unsupported version of its library."""
     for package in _OLDEST.keys() & packages_of(connection):
         _check_package(package)
 
@@ -62,7 +62,7 @@ def check_version(connection: object) -> None:
 def _check_package(package: str) -> None:
     library, attribute, minimum = _OLDEST[package]
     installed = _numbers(getattr(sys.modules.get(package), attribute, ""))
-    # A library that no longer has the attribute is a new one.
+    # A library that no longer has the attribute must be a recent version.
     if installed and installed < _numbers(minimum):
         raise UnsafeTransaction(
             f"{library} {'.'.join(map(str, installed))} is too old for a reliable "
@@ -88,5 +88,5 @@ def _exists(name: str) -> bool:
 
 
 def _numbers(version: object) -> list[int]:
-    """Major, minor and patch number of a version, which is a string or a tuple."""
+    """Extracts major, minor and patch numbers from a version string or tuple."""
     return [int(number) for number in re.findall(r"\d+", str(version))[:3]]

@@ -1,4 +1,4 @@
-"""Waits for native operations in the way that Python waits for sockets.
+"""Waits for native operations the same way that Python waits for sockets.
 
 Signal handlers run within 50 ms, and gevent and eventlet can switch to another
 greenlet. Leaving a wait in any way cancels its operation.
@@ -17,22 +17,22 @@ from plumeria._native import Doorbell
 if TYPE_CHECKING:
     from plumeria._native import Operation
 
-# Waits until a descriptor is readable. The number is a hint: a timeout in seconds.
+# Waits until a descriptor is readable. The timeout, in seconds, is only a hint.
 Sleep = Callable[[int, float], object]
 
-# Longest single call of poll(), whose limit in ms must fit into a C int.
+# Maximum timeout for one poll() call, whose value in ms must fit in a C int.
 _POLL_MAX_S = 86_400.0
-# The same for a thread of the program. An exception that another thread sets, as
-# Dramatiq's time limit does, is raised only when the call returns.
+# The same, for application threads. An exception injected by another thread, such as
+# Dramatiq's time limit, is only raised when the call returns.
 _PROGRAM_POLL_MAX_S = 0.5
-# The event of gevent's loop for a readable descriptor.
+# gevent's event type for a readable descriptor.
 _GEVENT_READ = 1
 
 
 def wait[T](operation: Operation[T], sleep: Sleep | None = None) -> T:
     """Blocks until the operation has finished, and returns its result."""
     try:
-        # A doorbell costs eight system calls, so a short wait of a thread has none.
+        # A doorbell costs eight system calls, so a thread's short waits do without one.
         may_block = not (sleep or "gevent" in sys.modules or "eventlet" in sys.modules)
         result = operation.wait_briefly() if may_block else None
         result = result or wait_at_most(operation, None, sleep)
@@ -49,7 +49,7 @@ def wait_at_most[T](
     """Returns `(result,)`, or `None` after `timeout` seconds."""
     deadline = None if timeout is None else time.monotonic() + timeout
     longest = _POLL_MAX_S if sleep else _PROGRAM_POLL_MAX_S
-    # No doorbell outlives its wait, so a program can close all descriptors later.
+    # No doorbell outlives its wait, so applications can close all descriptors later.
     doorbell = Doorbell()
     try:
         while (result := operation.poll(doorbell, 0)) is None:
@@ -65,7 +65,7 @@ def wait_at_most[T](
 
 
 def _wait_readable(descriptor: int, timeout: float) -> None:
-    # eventlet removes poll(). The unpatched select() refuses descriptors above 1023.
+    # eventlet removes poll(). The unpatched select() rejects descriptors above 1023.
     if hasattr(select, "poll"):
         poller = select.poll()
         poller.register(descriptor, select.POLLIN)
@@ -75,10 +75,11 @@ def _wait_readable(descriptor: int, timeout: float) -> None:
 
 
 def sleep_of_new_thread() -> Sleep:
-    """How a background thread that is started now must wait without a timeout.
+    """Returns how a background thread started now should wait indefinitely.
 
-    After monkey patching it is a greenlet, which must not block its hub, even if the
-    program has left `select` alone. Nor may it keep `gevent.wait()` from returning.
+    After monkey patching, the thread is a greenlet, which must not block its hub even
+    if the application left `select` unpatched. Nor may it keep `gevent.wait()` from
+    returning.
     """
     monkey, patcher = (
         sys.modules.get("gevent.monkey"),
@@ -99,12 +100,12 @@ def _wait_in_gevent(descriptor: int, _timeout: float) -> None:
 
 
 class _Dispatcher:
-    """Wakes the waiting tasks of one event loop through one doorbell."""
+    """Wakes one event loop's waiting tasks through a single doorbell."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.doorbell = Doorbell()
         self.waiting: dict[int, asyncio.Future[None]] = {}
-        # Whether the doorbell is closed as soon as no task waits.
+        # Whether to close the doorbell as soon as no task is waiting.
         self.is_retired = False
         loop.add_reader(self.doorbell.fileno(), self._wake)
 
@@ -158,7 +159,7 @@ async def finishes_within(operation: Operation[object], timeout: float | None) -
 def retire_doorbells() -> None:
     """Closes the descriptors for the running loop and for closed loops.
 
-    Tasks that still wait keep their doorbell, and later waits get a new one.
+    Tasks that are still waiting keep their doorbell, and later waits get a new one.
     """
     running = asyncio.get_running_loop()
     for reference in _dispatchers.keyrefs():

@@ -1,4 +1,4 @@
-"""The state of locks, and watches that follow it."""
+"""Lock states, and watches that track them."""
 
 import dataclasses
 import types
@@ -62,7 +62,7 @@ class LockState:
 
 
 def lock_state(row: LockRow) -> LockState:
-    """Converts the native form of a lock."""
+    """Converts a lock's state from its native representation."""
     name, holders, waiters = row
     return LockState(
         name,
@@ -117,9 +117,9 @@ class _Watching:
         return types.MappingProxyType(self._locks)
 
     def _apply(self, update: Update) -> WatchEvent | None:
-        """Returns None if the watch has started over and has no event yet."""
+        """Returns None if the watch has restarted and has no event yet."""
         number, kind, rows, change = update
-        # A KeyboardInterrupt can drop an update, and the later edits depend on it.
+        # A KeyboardInterrupt can drop an update that later edits depend on.
         if number != self._next_number:
             self._start()
             return None

@@ -110,9 +110,9 @@ def _labels(kind: str, prefix: str) -> dict[str, str]:
 def _counter(
     provider: metrics.MeterProvider | None, is_granted: bool
 ) -> Callable[[object], list[metrics.Observation]]:
-    """Counts for all listeners of a provider, whose SDK keeps only one callback.
+    """Counts across all of a provider's listeners, as its SDK keeps only one callback.
 
-    Each export calls it first, so it also records the uses that have just ended.
+    Every export calls it first, so it also records acquisitions that have just ended.
     """
     # A series that vanished would keep its last value in Prometheus.
     known = {("lock", "other")}

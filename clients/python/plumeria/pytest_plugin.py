@@ -26,7 +26,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def _scope(fixture_name: str, config: pytest.Config) -> Any:
-    # A program can import the fixtures without the plugin.
+    # An application can import the fixtures without loading the plugin.
     with contextlib.suppress(ValueError):
         return config.getini("plumeria_scope")
     return "function"
@@ -44,7 +44,8 @@ def plumeria_cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
         Cluster(*marker.args, **marker.kwargs) if marker else Cluster() as cluster,
         pytest.MonkeyPatch.context() as own,
     ):
-        # Two objects could undo their changes of one variable in the wrong order.
+        # Two `MonkeyPatch` objects could undo changes to one variable in the wrong
+        # order.
         is_shared = request.scope != "function"
         patch = own if is_shared else request.getfixturevalue("monkeypatch")
         patch.setenv("LOCK_ENDPOINTS", ",".join(cluster.endpoints))
@@ -60,13 +61,13 @@ def plumeria_client(plumeria_cluster: Cluster) -> Iterator[Client]:
     with contextlib.suppress(Unavailable), Client(plumeria_cluster.endpoints) as client:
         yield client
         if not plumeria_cluster._is_complete():
-            # Without a primary, the close would wait for a lease.
+            # Without a primary, `close` would wait for a whole lease.
             client._session.detach_session()
 
 
 @pytest.fixture(autouse=True)
 def _plumeria_sharing(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Refuses a marker that a shared cluster would ignore, and restarts its members."""
+    """Restarts a shared cluster's members, and rejects a marker it would ignore."""
     scope = _scope("", request.config)
     shared = {"class": pytest.Class, "module": pytest.Module, "package": pytest.Package}
     marked = next(request.node.iter_markers_with_node("plumeria"), None)

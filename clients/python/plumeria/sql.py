@@ -47,13 +47,13 @@ __all__ = [
     "sqlalchemy_table",
 ]
 
-# Most attempts of a transaction in which the fence's own statements meet a conflict.
+# Maximum number of attempts when the fence's own statements hit a conflict.
 _ATTEMPTS_MAX = 100
 
 if not TYPE_CHECKING:
 
     def __getattr__(name: str) -> None:
-        # Python would suggest `fenced`, but that protects nothing as a plain call.
+        # Python would suggest `fenced`, which protects nothing if it is merely called.
         if name == "fence":
             raise ImportError(
                 "plumeria.sql.fence was removed because it could lose updates; replace "
@@ -119,7 +119,7 @@ class fenced:
             raise RuntimeError("call fenced() again for each transaction")
         self._is_unused = False
         check_version(self._connection)
-        # On a second connection of its pool, it would wait for its caller's row.
+        # A nested call on a second pooled connection would wait for its caller's row.
         db = self._connection
         if isinstance(db, Adapter) and is_in_transaction_of(db):
             raise UnsafeTransaction(
@@ -177,7 +177,7 @@ class fenced:
 
 
 def _begins_again(error: Exception, conflicts: Iterator[int]) -> bool:
-    """Whether to retry after an error from before the block. Counts a conflict."""
+    """Whether to retry an error raised before the `with` block. Counts conflicts."""
     if steps.is_conflict(error):
         return next(conflicts) < _ATTEMPTS_MAX
     return isinstance(error, steps.Suspended)
@@ -187,13 +187,13 @@ def _begins_again(error: Exception, conflicts: Iterator[int]) -> bool:
 def _block(
     connection: object, presentations: list[steps.Presentation]
 ) -> Iterator[Any]:
-    """One attempt: begins, passes the fence, runs the program's block, and commits."""
+    """One attempt: begins, passes the fence, runs the `with` block, and commits."""
     database = _open(connection, None)
     with database.transaction():
         passage = database.present(presentations)
         database.before_block(passage)
         idle = None
-        # PostgreSQL counts a table only once, and the test may have used it.
+        # PostgreSQL counts each table only once, and the test may already have used it.
         if not (database.is_in_test and database.dialect == "postgresql"):
             idle = database.perform(
                 activity.before_block(database.dialect, presentations)
@@ -209,10 +209,10 @@ def _block(
 async def _async_block(
     connection: object, presentations: list[steps.Presentation]
 ) -> AsyncIterator[Any]:
-    """Like `_block`. A gate refuses the statements of tasks that outlive the block."""
+    """Like `_block`, with a gate that rejects tasks that outlive the `with` block."""
     gate = Gate()
     if owner := async_sqlalchemy(connection):
-        # The object wraps a synchronous one, so `_block` can run through `run_sync`.
+        # This object wraps a synchronous one, so `_block` can run through `run_sync`.
         block = await owner.run_sync(_block, presentations)
         async with contextlib.AsyncExitStack() as stack:
             await owner.run_sync(lambda _: block.__enter__())
@@ -233,7 +233,7 @@ async def _async_block(
         async with gate.block(canceller_of(database.driver_connection())):
             yield database.lend(gate)
 
-        # The gate is closed, but must still admit the fence's own last statements.
+        # The gate is closed, but must still admit the fence's own final statements.
         gate.checker = asyncio.current_task()
         try:
             await database.perform(

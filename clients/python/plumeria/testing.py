@@ -91,7 +91,7 @@ class Cluster:
         Raises:
             PlumeriaError: The binary was not found, or the cluster did not start.
         """
-        # The cluster ends when this process closes the pipe or dies.
+        # The cluster shuts down when this process closes the pipe or dies.
         arguments = ["dev", "--base-port=0", f"--replicas={members}"]
         arguments += ["--control", "--restart"]
         self._turn = threading.Lock()
@@ -130,7 +130,7 @@ class Cluster:
         lose_locks(client)
 
     def _is_complete(self) -> bool:
-        """Whether all members run."""
+        """Whether all members are running."""
         return self._process.returncode is None and not self._stopped_members
 
     def _command(self, line: str) -> None:

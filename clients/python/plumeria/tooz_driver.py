@@ -27,7 +27,7 @@ def _tooz_errors() -> Iterator[None]:
 
 
 def _lock_name(name: bytes | str) -> str:
-    """tooz allows any bytes. Percent-encoding keeps different names different."""
+    """tooz allows arbitrary bytes in names. Percent-encoding keeps them distinct."""
     return urllib.parse.quote(name, safe="/:@")
 
 
@@ -54,7 +54,7 @@ class Lock(locking.Lock):
             try:
                 return lock.acquire(True, timeout)
             except plumeria.UnavailableTimeout:
-                # In tooz, False means only that the time has passed.
+                # In tooz, False only means that the timeout expired.
                 return False
 
     def release(self) -> bool:

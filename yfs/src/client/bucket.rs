@@ -1,14 +1,14 @@
-//! Extents in an S3 bucket.
+//! Stores extents in an S3 bucket.
 //!
 //! ```text
 //! PREFIX/FILE-SYSTEM/MOUNT/NUMBER    block | checksum | block | checksum | ...
 //! PREFIX/FILE-SYSTEM/id              shows that this is the right bucket
 //! ```
 //!
-//! One request reads and verifies any blocks. The checksum is a CRC-32C of the block's place and data.
-//! An object is written once and its name is never reused, so a repeated or late request is harmless.
-//! Each request is repeated a few times if it makes no progress, or if the server fails.
-//! An upload counts only when the server has shown that it has the same bytes.
+//! A single request can read and verify any range of blocks. The checksum is a CRC-32C of the block's position and
+//! data. Objects are written once and their names are never reused, so a duplicate or late request is harmless. A
+//! request is retried a few times if it stalls or the server fails. An upload only counts once the server has proved
+//! that it has the same bytes.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -32,40 +32,40 @@ use crate::model::change::{BucketAddress, ExtentId, MountId};
 use crate::model::limits::{BLOCK_BYTES, EXTENT_MAX_BLOCKS, OPERATION_TIMEOUT};
 
 const STORED_BYTES: usize = BLOCK_BYTES + size_of::<u32>();
-/// Name of the object that marks the bucket.
+/// Name of the object that marks the bucket as belonging to the file system.
 const ID: &str = "id";
-/// Shortest time between two warnings.
+/// Minimum interval between warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(5);
-/// Time without progress after which the first attempt of a request fails. It doubles after each attempt that
-/// has lasted that time, because the server may just be slow. Three such attempts fit into the timeout of an operation.
+/// How long a request's first attempt may go without progress. This doubles after each attempt that times out, because
+/// the server may just be slow. Three such attempts fit within an operation's timeout.
 const SILENCE_FIRST: Duration = Duration::from_secs(3);
-/// Pause after the first attempt. It doubles for each further attempt.
+/// Delay after the first attempt, which doubles with each retry.
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
-/// Attempts of one request.
+/// Maximum number of attempts per request.
 const ATTEMPTS: u32 = 4;
-/// Answers that must all report missing or damaged data before it counts as lost.
+/// Number of responses that must all report missing or damaged data before it counts as lost.
 const BAD_ANSWERS: u32 = 3;
-/// Single deletions that are under way.
+/// Maximum number of concurrent single-object deletions.
 const DELETES_AT_ONCE: usize = 16;
-/// Parts of the answers by which servers report a lack of space.
+/// Substrings of the responses with which servers report that they are out of space.
 const FULL: [&str; 2] = ["507 Insufficient Storage", "QuotaExceeded"];
 
 #[derive(Debug)]
 pub(crate) struct Bucket {
     pub(crate) address: BucketAddress,
-    /// For requests about one object. It repeats none of them.
+    /// The client for single-object requests. It does no retries of its own.
     objects: AmazonS3,
-    /// For listings and `DeleteObjects`, on which no program waits.
+    /// The client for listings and `DeleteObjects`, which no application waits for.
     batches: AmazonS3,
-    /// Builds a client for each upload, because the S3 client can add and sign a header only for all its requests.
+    /// Builds a client for each upload, because the S3 client can only add and sign a header for all of its requests.
     uploads: AmazonS3Builder,
     uplink: Arc<Uplink>,
-    /// The directory of the file system.
+    /// The file system's directory in the bucket.
     root: Path,
     warned_at: Mutex<Option<Instant>>,
 }
 
-/// Why blocks were not read.
+/// Why blocks could not be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReadError {
     #[error("extent {0} is missing or damaged in the bucket")]
@@ -74,20 +74,20 @@ pub(crate) enum ReadError {
     Failed(String),
 }
 
-/// Why an object was not stored.
+/// Why an object could not be stored.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct WriteError(String);
 
 impl WriteError {
-    /// Whether the bucket has no space. The S3 client has the status of an answer only in its text.
+    /// Whether the bucket is out of space. The S3 client only exposes the response status in its error text.
     pub(crate) fn is_full(&self) -> bool {
         is_full(&self.0)
     }
 }
 
 impl Bucket {
-    /// Prepares requests for the file system `id`. It sends none.
+    /// Creates a client for the file system `id`, without sending any requests.
     pub(crate) fn new(address: &BucketAddress, id: u128, credentials: Option<&Credentials>) -> Result<Self, String> {
         let credentials = credentials.ok_or_else(|| {
             format!("no credentials for the bucket {address}; pass --bucket-credentials or set YFS_BUCKET_CREDENTIALS")
@@ -115,7 +115,7 @@ impl Bucket {
         Ok(Bucket { address: address.clone(), objects, batches, uploads, uplink, root, warned_at: Mutex::default() })
     }
 
-    /// Marks the bucket as that of the file system, and tries each kind of request.
+    /// Marks the bucket as belonging to this file system, and tests each kind of request.
     pub(crate) async fn prepare(&self) -> Result<(), String> {
         let probe = self.path("probe");
         let failed = |error| self.describe(&error);
@@ -126,11 +126,11 @@ impl Bucket {
         self.check().await
     }
 
-    /// Checks that the bucket answers and belongs to the file system.
+    /// Checks that the bucket responds and belongs to this file system.
     pub(crate) async fn check(&self) -> Result<(), String> {
         let path = self.path(ID);
         repeat(|| self.objects.get_range(&path, 0..1)).await.map(drop).map_err(|error| match error {
-            // yfs does not create it again, because a wrong or lost bucket gives the same answer.
+            // yfs does not recreate the marker, because a wrong or lost bucket gives the same response.
             object_store::Error::NotFound { .. } => format!(
                 "the bucket {} does not exist, or yfs's marker object '{path}' is missing from it; if the bucket \
                  still contains your data, recreate that object with the contents 'yfs'",
@@ -140,7 +140,7 @@ impl Bucket {
         })
     }
 
-    /// Reads a small object beside the extents. `None` if the server says that it does not exist.
+    /// Reads a small object stored alongside the extents. Returns `None` if the server says that it does not exist.
     pub(crate) async fn read_note(&self, name: &str) -> Result<Option<Bytes>, String> {
         let path = &self.path(name);
         match repeat(|| async move { self.objects.get(path).await?.bytes().await }).await {
@@ -150,15 +150,15 @@ impl Bucket {
         }
     }
 
-    /// Creates or replaces a small object beside the extents.
+    /// Creates or replaces a small object alongside the extents.
     pub(crate) async fn write_note(&self, name: &str, text: String) -> Result<(), String> {
         let path = self.path(name);
         let data = text.into();
         repeat(|| self.upload(&path, &data)).await.map_err(|error| self.describe(&error))
     }
 
-    /// Makes one attempt to store an object. `Content-MD5` lets the server refuse changed data, but a server may
-    /// ignore it. So the entity tag must confirm the digest. If the tag is something else, the object is read back.
+    /// Makes one attempt to store an object. `Content-MD5` lets the server reject corrupted data, but servers may
+    /// ignore it, so the ETag must match the digest. If it does not, the object is read back.
     async fn upload(&self, path: &Path, data: &Bytes) -> object_store::Result<()> {
         let digest: [u8; 16] = Md5::digest(data).into();
         let mut headers = HeaderMap::new();
@@ -174,8 +174,7 @@ impl Bucket {
         Err(object_store::Error::Generic { store: "S3", source })
     }
 
-    /// Stores an extent. If it is not needed any more when its turn comes, it is sent only to find the end of an
-    /// outage.
+    /// Stores an extent. If it is no longer needed when its turn comes, it is only sent to detect the end of an outage.
     pub(crate) async fn put(
         &self,
         extent: ExtentId,
@@ -198,11 +197,11 @@ impl Bucket {
             upload.end(result.is_ok());
             result
         };
-        // Each attempt waits for its turn, so all of them together would report an outage too late.
+        // Each attempt waits for its turn, so without an overall limit, an outage would be reported too late.
         repeat_within(OPERATION_TIMEOUT, attempt).await.map_err(|error| WriteError(self.describe(&error)))
     }
 
-    /// Reads blocks of an extent, at most up to its end.
+    /// Reads blocks from an extent, stopping at its end.
     pub(crate) async fn get(&self, extent: ExtentId, first: u32, count: u32) -> Result<Bytes, ReadError> {
         for _ in 1..BAD_ANSWERS {
             match self.get_once(extent, first, count).await {
@@ -213,10 +212,10 @@ impl Bucket {
         self.get_once(extent, first, count).await
     }
 
-    /// Fetches `count` blocks of an extent from `first` on, and returns them without their checksums. Returns
-    /// [`ReadError::Lost`] after a single answer with missing or damaged data.
+    /// Fetches `count` blocks of an extent, starting at `first`, and returns them without their checksums. Returns
+    /// [`ReadError::Lost`] after a single response with missing or damaged data.
     async fn get_once(&self, extent: ExtentId, first: u32, count: u32) -> Result<Bytes, ReadError> {
-        // Callers pass `u32::MAX` to read up to the end, so the range is limited to the largest extent.
+        // Callers pass `u32::MAX` to read to the end, so clamp the range to the maximum extent size.
         let offset = |block: u32| u64::from(block.min(EXTENT_MAX_BLOCKS)) * STORED_BYTES as u64;
         let path = self.path_of(extent);
         let range = offset(first)..offset(first.saturating_add(count));
@@ -236,7 +235,7 @@ impl Bucket {
         if data.is_empty() { Err(ReadError::Lost(extent)) } else { Ok(data.into()) }
     }
 
-    /// All extents of the file system in the bucket. Other objects are left out.
+    /// Lists all of the file system's extents in the bucket, skipping other objects.
     pub(crate) fn list(&self) -> impl Stream<Item = Result<ExtentId, String>> {
         self.batches.list(Some(&self.root)).filter_map(|found| {
             let extent = found.map(|found| self.extent_at(&found.location)).map_err(|error| self.describe(&error));
@@ -244,7 +243,7 @@ impl Bucket {
         })
     }
 
-    /// Deletes extents. If `DeleteObjects` fails, it deletes each alone, because some servers lack that request.
+    /// Deletes extents. If `DeleteObjects` fails, deletes them one by one, because some servers do not support it.
     pub(crate) async fn delete(&self, extents: &[ExtentId]) -> Result<(), String> {
         let paths: Vec<Path> = extents.iter().map(|extent| self.path_of(*extent)).collect();
         if paths.len() > 1 {
@@ -266,7 +265,7 @@ impl Bucket {
         }
     }
 
-    /// Logs a problem, unless another one was logged a moment ago.
+    /// Logs a problem, unless another one was logged recently.
     pub(crate) fn warn(&self, line: &str) {
         let mut warned_at = self.warned_at.lock();
         if warned_at.is_none_or(|time| time.elapsed() >= WARNING_INTERVAL) {
@@ -294,13 +293,12 @@ impl Bucket {
     }
 }
 
-/// Makes the attempts of a request. The S3 client has its own kinds of errors for the answers that are final, such
-/// as 403 and 404.
+/// Sends a request with retries. The S3 client has separate error kinds for final responses, such as 403 and 404.
 async fn repeat<T, F: Future<Output = object_store::Result<T>>>(request: impl Fn() -> F) -> object_store::Result<T> {
     repeat_within(Duration::MAX, request).await
 }
 
-/// Like [`repeat`], but begins no attempt after `limit`.
+/// Like [`repeat`], but starts no new attempt after `limit`.
 async fn repeat_within<T, F: Future<Output = object_store::Result<T>>>(
     limit: Duration,
     request: impl Fn() -> F,
@@ -335,13 +333,13 @@ fn checksum(extent: ExtentId, number: u32, block: &[u8]) -> [u8; 4] {
     crc32c::crc32c_append(crc32c::crc32c(place.as_flattened()), block).to_le_bytes()
 }
 
-/// One line with the error and its first cause, such as "Connection refused".
+/// Formats the error and its root cause, such as "Connection refused", on one line.
 fn describe(address: &BucketAddress, error: &(dyn Error + 'static)) -> String {
     let text = error.to_string();
     let cause = std::iter::successors(Some(error), |error| (*error).source()).last();
     let cause = cause.map(ToString::to_string).filter(|cause| !text.contains(cause)).map(|cause| format!(": {cause}"));
     let line = format!("cannot use the bucket {address}: {text}{}", cause.unwrap_or_default());
-    // After its code and message, the answer of a server can repeat the request with its session token.
+    // After the code and message, a server's response may echo the request, including its session token.
     let line = line.split_inclusive("</Message>").next().unwrap_or_default();
     line.split_whitespace().collect::<Vec<_>>().join(" ")
 }

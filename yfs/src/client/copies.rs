@@ -1,4 +1,4 @@
-//! Stores and reads extents at all members, or in the bucket.
+//! Stores and reads extents on the members, or in the bucket.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,16 +22,16 @@ use crate::model::change::{BucketUse, Command, CopyId, ExtentId};
 use crate::model::limits::{BLOCK_BYTES, OPERATION_TIMEOUT};
 use crate::model::service::Details;
 
-/// Longest wait for a connection.
+/// Timeout for establishing a connection.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Longest wait without progress. It doubles each time that too few members store an extent, up to
+/// How long to wait without progress. This doubles each time too few members store an extent, up to
 /// [`OPERATION_TIMEOUT`], because their disks may be slow.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest wait for the other members after a majority has an extent. They copy it later.
+/// How long to wait for the other members once a majority has an extent. Those that miss it copy it later.
 const GRACE: Duration = Duration::from_millis(100);
-/// Pause before an extent that too few members have is stored again.
+/// Delay before retrying an extent that too few members have stored.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Most reads that are under way. A member accepts 256 calls on a connection, and writes need some.
+/// Maximum number of concurrent reads. A member accepts 256 calls per connection, and some are needed for writes.
 const READS_MAX: usize = 64;
 
 /// Connections to all members.
@@ -40,22 +40,22 @@ pub(crate) struct Copies {
     tls: Option<Tls>,
     link: SlowTraffic,
     members: parking_lot::Mutex<Vec<Arc<Slot>>>,
-    /// The member that has answered the last read.
+    /// The member that served the last read.
     reads_from: AtomicUsize,
     reads: Semaphore,
-    /// What the primary has last reported.
+    /// The details most recently reported by the primary.
     details: parking_lot::Mutex<Details>,
     bucket: parking_lot::Mutex<Option<(BucketUse, Arc<Bucket>)>>,
 }
 
-/// One address of a member, with its connection. Two addresses can lead to the same member.
+/// One address of a member, and its connection. Two addresses can lead to the same member.
 #[derive(Debug)]
 struct Slot {
     endpoint: Endpoint,
-    /// Number of the member that has last answered at this address.
+    /// Id of the member that last responded at this address.
     id: parking_lot::Mutex<Option<u64>>,
     member: Mutex<Option<Arc<Member>>>,
-    /// Free space for extents in bytes, as of the last answer. `None` if the member does not answer.
+    /// Free space for extents in bytes, as of the last response. `None` if the member is not responding.
     free_bytes: parking_lot::Mutex<Option<u64>>,
 }
 
@@ -72,17 +72,17 @@ impl Copies {
         }
     }
 
-    /// Lets these connections and those of a client count as one link.
+    /// Treats these connections and those of `store` as sharing one link.
     pub(crate) fn beside(self, store: &StoreClient) -> Self {
         Copies { link: store.link.clone(), ..self }
     }
 
-    /// What the primary has last reported.
+    /// The details most recently reported by the primary.
     pub(crate) fn details(&self) -> Details {
         self.details.lock().clone()
     }
 
-    /// Waits until a primary serves, and returns what it reports.
+    /// Waits for an active primary, and returns the details that it reports.
     pub(crate) async fn wait_for_details(&self, store: &StoreClient) -> Result<Details, String> {
         let began = Instant::now();
         loop {
@@ -99,7 +99,7 @@ impl Copies {
         }
     }
 
-    /// Begins to use the bucket that the primary has last reported. Returns whether there is one.
+    /// Starts using the bucket that the primary last reported. Returns whether there is one.
     pub(crate) fn use_bucket(&self, credentials: Option<&Credentials>) -> Result<bool, String> {
         let Details { id: Some(id), bucket: Some(used), .. } = self.details() else { return Ok(false) };
         let bucket = Arc::new(Bucket::new(&used.address, id, credentials)?);
@@ -111,12 +111,12 @@ impl Copies {
         self.bucket.lock().as_ref().map(|(_, bucket)| Arc::clone(bucket))
     }
 
-    /// The bucket, if the extent belongs into it.
+    /// The bucket, if this extent belongs in it.
     pub(crate) fn bucket_of(&self, extent: ExtentId) -> Option<Arc<Bucket>> {
         self.bucket.lock().as_ref().filter(|(used, _)| used.has(extent)).map(|(_, bucket)| Arc::clone(bucket))
     }
 
-    /// Checks that the bucket answers, if there is one.
+    /// Checks that the bucket responds, if there is one.
     pub(crate) async fn check_bucket(&self) -> Result<(), String> {
         match self.bucket() {
             Some(bucket) => bucket.check().await,
@@ -134,16 +134,15 @@ impl Copies {
         self.details.lock().has_patches
     }
 
-    /// Free space for extents that a majority of the members has, in bytes. So a full member counts like
-    /// a stopped one.
+    /// Free space for extents that is available on a majority of the members, in bytes. A full member therefore counts
+    /// as a stopped one.
     pub(crate) fn free_bytes(&self) -> u64 {
         let mut free: Vec<u64> = self.slots().iter().filter_map(|slot| *slot.free_bytes.lock()).collect();
         free.sort_unstable();
         free.into_iter().rev().take(self.majority()).min().unwrap_or(u64::MAX)
     }
 
-    /// Asks all members for their state, and notes their free space. Returns an error if none
-    /// answers.
+    /// Queries all members for their status, and records their free space. Returns an error if none responds.
     pub(crate) async fn refresh(&self) -> Result<Vec<Report>, String> {
         let answers = self.reports().await;
         match answers.first() {
@@ -155,14 +154,14 @@ impl Copies {
         }
     }
 
-    /// Asks all members for their state, also those that only the others name.
+    /// Queries all members for their status, including members that we only learn about from the others.
     pub(crate) async fn reports(&self) -> Vec<(Endpoint, Result<Report, String>)> {
         let before = self.members();
         let reports = self.ask_all().await;
         if self.members().iter().all(|member| before.contains(member)) { reports } else { self.ask_all().await }
     }
 
-    /// Asks all known addresses for their state, and returns the answers. Also notes what they report.
+    /// Queries all known addresses for their status, records what they report, and returns the responses.
     async fn ask_all(&self) -> Vec<(Endpoint, Result<Report, String>)> {
         let asked = self.slots().into_iter().map(async |slot| {
             let status = status_of(&slot.endpoint, self.tls.as_ref()).await;
@@ -177,29 +176,29 @@ impl Copies {
         answers
     }
 
-    /// Notes the details that the primary reports, and follows the list of members that a serving member reports.
+    /// Records the details reported by the primary, and adopts the member list reported by an active member.
     fn adopt_details(&self, answers: &[(Endpoint, Result<Report, String>)]) {
         let reports = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
         let primary = reports.clone().find(|(status, _)| status.is_primary);
         if let Some((_, Some(details))) = primary {
             let mut known = self.details.lock();
-            // An operation relies on patches from its start to its end, so this flag is never cleared.
+            // An operation relies on patches from start to finish, so this flag is never cleared.
             let has_patches = details.has_patches || known.has_patches;
             *known = Details { has_patches, ..details.clone() };
         }
 
-        // The primary has the newest list. A serving backup is the second choice.
+        // The primary has the most recent list. Failing that, use an active backup.
         let serving = reports.filter(|(status, _)| status.is_serving);
         let Some((_, Some(newest))) = serving.max_by_key(|(status, _)| status.is_primary) else { return };
-        // The members of a store without a database do not change.
+        // A store without a database has a fixed membership.
         let has_database = newest.id.is_some();
         if has_database {
             self.follow(&newest.members);
         }
     }
 
-    /// Uses the members that the store lists. An address stays in use while a member answers there, because
-    /// this host may reach it under another address than the other members do.
+    /// Switches to the members that the store lists. An address stays in use as long as a member responds there,
+    /// because this host may reach it at a different address than the other members do.
     fn follow(&self, listed: &[(u64, String)]) {
         let slots = self.slots();
         let mut members = Vec::new();
@@ -209,7 +208,7 @@ impl Copies {
             }
         }
 
-        // The listed address is needed only for a member that answers at no known address.
+        // The listed address is only needed if the member responds at none of the known ones.
         for (id, address) in listed {
             if !is_reached(&slots, *id)
                 && let Ok(address) = address.parse::<Endpoint>()
@@ -221,7 +220,7 @@ impl Copies {
         self.set_members(&members);
     }
 
-    /// Replaces the addresses of the members.
+    /// Replaces the members' addresses.
     pub(crate) fn set_members(&self, members: &[Endpoint]) {
         let mut slots = self.members.lock();
         let slot = |endpoint: &Endpoint| {
@@ -245,10 +244,10 @@ impl Copies {
         if reported > 0 { reported } else { self.members.lock().len() / 2 + 1 }
     }
 
-    /// Stores an extent (an immutable piece of file data) at all members, and repeats this until a majority has it.
+    /// Stores an extent (an immutable piece of file data) on all members, retrying until a majority has it.
     ///
-    /// Each member keeps its extents in one directory. Returns the ids of the directories that have this one, with
-    /// which the store checks the majority.
+    /// Each member keeps its extents in one directory. Returns the ids of the directories that have this extent, which
+    /// the store uses to check for a majority.
     pub(crate) async fn put(&self, extent: ExtentId, data: &Bytes) -> Vec<CopyId> {
         let mut attempt_timeout = ANSWER_TIMEOUT;
         let mut copies = Vec::new();
@@ -256,8 +255,8 @@ impl Copies {
         loop {
             let slots = self.slots();
             let majority = self.majority();
-            // Uploading again to an address that has the extent would waste bandwidth. It could also hide an outage:
-            // file operations extend their timeout while a slow upload makes progress.
+            // Uploading again to an address that already has the extent would waste bandwidth. It could also hide an
+            // outage, because file operations extend their timeout while a slow upload is making progress.
             let unconfirmed = slots.iter().filter(|slot| !confirmed_at.contains(&slot.endpoint));
             let mut answers: FuturesUnordered<_> = unconfirmed
                 .map(|slot| {
@@ -267,7 +266,8 @@ impl Copies {
 
             let mut problem = String::new();
             loop {
-                // After a majority, a slow member must not delay the write. It copies the extent later.
+                // Once a majority has the extent, a slow member must not delay the write. It will copy the extent
+                // later.
                 let next = if copies.len() >= majority {
                     timeout(GRACE, answers.next()).await.unwrap_or(None)
                 } else {
@@ -315,15 +315,15 @@ impl Copies {
         }
     }
 
-    /// Reads blocks of an extent from the bucket or any member. Returns fewer than `count` blocks if
-    /// the extent ends before. Returns `None` if the blocks are not available.
+    /// Reads blocks of an extent from the bucket or any member. Returns fewer than `count` blocks if the extent ends
+    /// first, and `None` if the blocks are not available.
     pub(crate) async fn get(&self, extent: ExtentId, first: u32, count: u32) -> Option<Bytes> {
         let _permit = self.reads.acquire().await;
         if let Some(bucket) = self.bucket_of(extent) {
             return bucket.get(extent, first, count).await.inspect_err(|error| bucket.warn(&error.to_string())).ok();
         }
 
-        // The member that has answered last comes first, so that a silent member does not delay each read.
+        // Start with the member that responded last, so that an unresponsive member does not delay every read.
         let start = self.reads_from.load(Ordering::Relaxed);
         let slots = self.slots();
         for index in (0..slots.len()).map(|index| (start + index) % slots.len()) {
@@ -342,7 +342,8 @@ impl Copies {
         None
     }
 
-    /// Reads single blocks of a damaged extent, each from any copy that has it intact. Leaves out the others.
+    /// Reads individual blocks of a damaged extent, each from any copy in which it is intact. Blocks with no intact
+    /// copy are omitted.
     pub(crate) async fn salvage(&self, extent: ExtentId, wanted: &[u32]) -> BTreeMap<u32, Bytes> {
         if let Some(bucket) = self.bucket_of(extent) {
             return salvage_from_bucket(&bucket, extent, wanted).await;
@@ -368,7 +369,7 @@ impl Copies {
         found
     }
 
-    /// Lets all members read these extents. Returns for each member which of them it has without damage.
+    /// Asks all members to read these extents. Returns, for each member, which of them it has intact.
     pub(crate) async fn verify(&self, extents: &[ExtentId]) -> Vec<Result<Vec<bool>, String>> {
         let verify = async |slot: &Slot| {
             let member = self.member(slot).await?;
@@ -391,21 +392,21 @@ impl Copies {
     }
 }
 
-/// Reads those of the wanted blocks that are intact in the bucket. Stops at the first request that fails.
+/// Reads whichever of the wanted blocks are intact in the bucket. Stops at the first failed request.
 async fn salvage_from_bucket(bucket: &Bucket, extent: ExtentId, wanted: &[u32]) -> BTreeMap<u32, Bytes> {
     let mut found = BTreeMap::new();
     for &number in wanted {
         match bucket.get(extent, number, 1).await {
             Ok(block) => drop(found.insert(number, block)),
             Err(ReadError::Lost(_)) => {}
-            // The server also refuses a range after the end of a truncated object.
+            // The server also rejects a range beyond the end of a truncated object.
             Err(ReadError::Failed(_)) => break,
         }
     }
     found
 }
 
-/// Whether the member with this id answers at one of the addresses.
+/// Whether the member with this id responds at one of the addresses.
 fn is_reached(slots: &[Arc<Slot>], id: u64) -> bool {
     slots.iter().any(|slot| slot.is_answering() && *slot.id.lock() == Some(id))
 }
@@ -424,17 +425,17 @@ impl Slot {
         self.free_bytes.lock().is_some()
     }
 
-    /// Whether to keep this address. It is dropped if the store does not list its member, or if that member answers
-    /// only at another address.
+    /// Whether to keep this address. It is dropped if the store does not list its member, or if that member only
+    /// responds at another address.
     fn stays_in_use(&self, listed: &[(u64, String)], all: &[Arc<Slot>]) -> bool {
         let last_id = *self.id.lock();
-        // An address that has never answered may belong to any member.
+        // An address that has never responded could belong to any member.
         let Some(id) = last_id else { return true };
         let is_listed = listed.iter().any(|(other, _)| *other == id);
         is_listed && (self.is_answering() || !is_reached(all, id))
     }
 
-    /// Closes a broken connection, unless another request has replaced it.
+    /// Closes a broken connection, unless another request has already replaced it.
     async fn forget(&self, broken: &Arc<Member>) {
         let mut member = self.member.lock().await;
         if member.as_ref().is_some_and(|member| Arc::ptr_eq(member, broken)) {

@@ -1,7 +1,6 @@
-//! The keys for a bucket. There is no default, because the S3 client would then ask the cloud's
-//! metadata address.
+//! Credentials for a bucket. There is no default, because the S3 client would then query the cloud's metadata service.
 //!
-//! The file with the keys is read again while they are in use, so they can change without a restart.
+//! The key file is reread periodically, so the keys can be changed without a restart.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,11 +12,11 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential};
 use parking_lot::Mutex;
 use wire::secret;
 
-/// Age of the keys after which a request reads their file again.
+/// How old the keys may get before a request rereads their file.
 const AGE_MAX: Duration = Duration::from_secs(1);
-/// The value of `--bucket-credentials` that is not a file.
+/// The only value of `--bucket-credentials` that is not a file name.
 const CLOUD: &str = "cloud";
-/// The variables by which a cloud gives an identity to a container.
+/// The environment variables through which a cloud provider gives a container its identity.
 const CLOUD_VARIABLES: [(&str, AmazonS3ConfigKey); 6] = [
     ("AWS_WEB_IDENTITY_TOKEN_FILE", AmazonS3ConfigKey::WebIdentityTokenFile),
     ("AWS_ROLE_ARN", AmazonS3ConfigKey::RoleArn),
@@ -34,23 +33,23 @@ pub(crate) enum Credentials {
     Cloud,
 }
 
-/// A file with keys. Its `Debug` output has no secrets.
+/// A key file. Its `Debug` output contains no secrets.
 #[derive(Debug)]
 pub(crate) struct KeyFile {
     path: PathBuf,
-    /// The last valid keys, and the time of the last look at the file.
+    /// The last valid keys, and when the file was last read.
     keys: Mutex<(Arc<AwsCredential>, Instant)>,
-    /// What was wrong at that look.
+    /// The error from that read, if any.
     problem: Mutex<Option<String>>,
 }
 
 impl Credentials {
-    /// Reads what `--bucket-credentials` names: the word `cloud`, or the path of a file with keys.
+    /// Interprets the value of `--bucket-credentials`, which is either the word `cloud` or the path to a key file.
     ///
-    /// An operator may pass a secret in place of a path by mistake. No error must repeat such a value.
+    /// An operator may pass a secret instead of a path by mistake, so errors must never echo such a value.
     pub(crate) fn read(source: &Path) -> Result<Self, String> {
         if source.as_os_str() == CLOUD {
-            // The S3 client would repeat these paths in its errors, so they are checked before it gets them.
+            // The S3 client would echo these paths in its errors, so check them before passing them on.
             for (name, _) in CLOUD_VARIABLES.iter().filter(|(name, _)| name.ends_with("_FILE")) {
                 let file = PathBuf::from(std::env::var_os(name).unwrap_or_default());
                 secret::check_file(&file)
@@ -59,8 +58,8 @@ impl Credentials {
             return Ok(Credentials::Cloud);
         }
 
-        // A bucket's secret key can be any password, also as ID:KEY. So an error names a missing file only if its path
-        // has a directory.
+        // A bucket's secret key can be any password, possibly given as ID:KEY, so an error only mentions a missing file
+        // if its path includes a directory.
         let text = source.to_string_lossy();
         let can_be_key = !text.contains('/') || text.contains([':', '=']) || secret::can_be_secret(&text);
         if !source.exists() && can_be_key {
@@ -116,7 +115,7 @@ impl KeyFile {
             .map_err(|problem| format!("cannot load the bucket credentials from {}: {problem}", path.display()))
     }
 
-    /// Accepts an env file, and a credentials file of AWS with one profile. No error contains a value.
+    /// Parses an env file, or an AWS credentials file with a single profile. Errors never include a value.
     fn parse(text: &str) -> Result<AwsCredential, String> {
         let mut values = BTreeMap::new();
         for (number, line) in (1..).zip(text.lines().map(str::trim)) {
@@ -133,7 +132,7 @@ impl KeyFile {
         }
         let mut take = |name: &str| values.remove(name).filter(|value| !value.is_empty());
         let id = take("AWS_ACCESS_KEY_ID").ok_or("AWS_ACCESS_KEY_ID is missing")?;
-        // `Program::warn` would hide a message with the name of this variable.
+        // `Program::warn` would suppress a message that contains this variable's name.
         let secret = take("AWS_SECRET_ACCESS_KEY")
             .ok_or("the secret access key is missing; see --bucket-credentials in 'yfs mount --help'")?;
         let token = take("AWS_SESSION_TOKEN");

@@ -14,12 +14,12 @@ use crate::model::limits::OPERATION_TIMEOUT;
 use crate::model::receipts;
 use crate::model::service::{Details, StoreServiceClient, StoreStatus};
 
-/// Deadline that tarpc gets. It must never expire: each request has its own timeout.
+/// The deadline passed to tarpc. It must never expire, because each request has its own timeout.
 const TARPC_DEADLINE: Duration = Duration::from_secs(3600);
-/// Longest wait for the status of a member. The member may have to finish a slow flush first.
+/// Timeout for a member's status. The member may have to finish a slow flush first.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A connection. Dropping it closes it.
+/// A connection, which is closed on drop.
 #[derive(Debug)]
 pub(crate) struct Member {
     pub(super) endpoint: Endpoint,
@@ -27,16 +27,17 @@ pub(crate) struct Member {
     pub(crate) cluster: u128,
     pub(super) client: StoreServiceClient,
     dispatch: AbortHandle,
-    /// The progress on this connection.
+    /// Progress on this connection.
     traffic: SlowTraffic,
-    /// The progress on all connections that share the link with this one.
+    /// Progress on all connections that share this one's link.
     link: SlowTraffic,
-    /// The member has refused the last extent, so the traffic of this connection is no progress of the link.
+    /// Set if the member rejected the last extent, in which case this connection's traffic does not count as progress
+    /// on the link.
     pub(super) refuses: Arc<AtomicBool>,
 }
 
 impl Member {
-    /// Connects to a member. This takes at most `timeout`.
+    /// Connects to a member, waiting for at most `timeout`.
     pub(crate) async fn dial(
         endpoint: &Endpoint,
         tls: Option<&Tls>,
@@ -79,7 +80,7 @@ impl Member {
         }))
     }
 
-    /// Waits for the answer to a request. Returns `None` when the link has made no progress for `limit`. Other
+    /// Waits for the response to a request. Returns `None` once the link has made no progress for `limit`. Other
     /// connections can crowd this one out, so their progress counts too, for at most [`OPERATION_TIMEOUT`].
     pub(super) async fn answer<T>(&self, limit: Duration, request: impl Future<Output = T>) -> Option<T> {
         let mut request = std::pin::pin!(request);
@@ -94,7 +95,7 @@ impl Member {
         }
     }
 
-    /// Sends a request once.
+    /// Sends a request once, without retrying.
     pub(crate) async fn ask<'a, T, F>(&'a self, request: impl FnOnce(&'a StoreServiceClient) -> F) -> Result<T, String>
     where
         F: Future<Output = Result<T, RpcError>>,
@@ -121,7 +122,7 @@ pub(super) fn no_response(limit: Duration) -> String {
     format!("no response within {}", wire::readable(limit))
 }
 
-/// Describes a failed request, in place of tarpc's own text.
+/// Describes a failed request, replacing tarpc's own message.
 pub(super) fn describe(error: &RpcError) -> String {
     match error {
         RpcError::Server(rejection) => format!("the member rejected the request: {}", rejection.detail),
@@ -130,10 +131,10 @@ pub(super) fn describe(error: &RpcError) -> String {
     }
 }
 
-/// The state of a member. It has no details if it is stopping.
+/// A member's status. The details are missing if it is shutting down.
 pub(crate) type Report = (StoreStatus, Option<Details>);
 
-/// Asks one member for its state.
+/// Queries one member for its status.
 pub(crate) async fn status_of(endpoint: &Endpoint, tls: Option<&Tls>) -> Result<Report, String> {
     let member = Member::dial(endpoint, tls, STATUS_TIMEOUT).await.map_err(|error| error.to_string())?;
     let ask = async {

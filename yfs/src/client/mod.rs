@@ -1,4 +1,4 @@
-//! Connections to the members of the store, and to its bucket.
+//! Connections to the store's members and to its bucket.
 
 pub(crate) mod bucket;
 pub(crate) mod copies;

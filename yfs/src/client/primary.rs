@@ -1,7 +1,7 @@
-//! The connection to the primary of the store.
+//! The connection to the store's primary.
 //!
-//! Every request can be repeated without harm. So the client sends it again, to another member if
-//! necessary, until it is answered or [`OPERATION_TIMEOUT`] has passed.
+//! Every request is idempotent, so the client resends it, to another member if necessary, until it gets a response or
+//! [`OPERATION_TIMEOUT`] has passed.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,31 +22,31 @@ use crate::model::change::{Command, Denial, Done, ExtentId, MountId};
 use crate::model::limits::OPERATION_TIMEOUT;
 use crate::model::service::{Fetch, MemberChange, Refusal, StoreAnswer, StoreServiceClient};
 
-/// Longest wait without progress, after which another member is asked. It doubles after each timeout of
-/// a request, because the store's disks may be slow.
+/// How long to wait without progress before trying another member. This doubles each time a request times out, because
+/// the store's disks may be slow.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Why a request has no answer.
+/// Why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum StoreError {
-    /// No primary answered in time.
+    /// No primary responded in time.
     #[error("cannot reach the store's primary within {timeout} ({0}); check that a majority of its members are \
              running", timeout = wire::readable(OPERATION_TIMEOUT))]
     NoPrimary(String),
-    /// All members have a version that is too old.
+    /// All members are running a version that is too old.
     #[error("{0}")]
     Outdated(Tried),
-    /// The store refused the request itself.
+    /// The store rejected the request itself.
     #[error("{0}")]
     Refused(Refusal),
     #[error("unexpected response from the store's primary; try again, and report this as a bug if it persists")]
     WrongAnswer,
 }
 
-/// What happens to unused extents while a reader reads the state.
+/// What happens to unused extents while a reader is reading the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Extents {
-    /// No extent is deleted until the reader ends.
+    /// No extents are deleted until the reader finishes.
     Pinned,
     /// The store keeps deleting them.
     Unpinned,
@@ -56,25 +56,25 @@ pub(crate) enum Extents {
 #[derive(Debug)]
 pub(crate) struct StoreClient {
     tls: Option<Tls>,
-    /// The progress on the link to the store.
+    /// Progress on the link to the store.
     pub(crate) link: SlowTraffic,
     search: Mutex<Search>,
-    /// The addresses for the next search.
+    /// The addresses to try in the next search for the primary.
     members: parking_lot::Mutex<Vec<Endpoint>>,
-    /// Time of the first failed attempt since the last answer.
+    /// Time of the first failed attempt since the last response.
     silent_since: parking_lot::Mutex<Option<Instant>>,
 }
 
 #[derive(Debug)]
 struct Search {
     route: Route,
-    /// The addresses of the route.
+    /// The addresses that the route was built from.
     members: Vec<Endpoint>,
     member: Option<Arc<Member>>,
     has_connected: bool,
 }
 
-/// The answer to a request that was sent once.
+/// The response to a single attempt at a request.
 type Sent<T> = BoxFuture<'static, Result<Result<T, Refusal>, RpcError>>;
 
 impl StoreClient {
@@ -95,17 +95,17 @@ impl StoreClient {
         })
     }
 
-    /// Replaces the addresses of the members.
+    /// Replaces the members' addresses.
     pub(crate) fn set_members(&self, members: Vec<Endpoint>) {
         *self.members.lock() = members;
     }
 
-    /// Time for which all attempts have failed. Zero if the last one was answered.
+    /// How long all attempts have been failing, or zero if the last one got a response.
     pub(crate) fn silent_for(&self) -> Duration {
         self.silent_since.lock().map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// The id of the store's cluster. It identifies the file system.
+    /// The id of the store's cluster, which identifies the file system.
     pub(crate) async fn cluster(&self) -> Result<u128, StoreError> {
         let began = Instant::now();
         loop {
@@ -133,8 +133,8 @@ impl StoreClient {
         .await
     }
 
-    /// Number of the last executed record of a removed mount. `None` if the mount must not replay its log.
-    /// Returns an error if the store has no replays.
+    /// Returns the number of a removed mount's last executed record, or `None` if the mount must not replay its log.
+    /// Fails if the store does not support replays.
     pub(crate) async fn count_executed(&self, mount: MountId) -> Result<Option<u64>, StoreError> {
         let command = Bytes::from(postcard::to_vec(&Command::CountExecuted(mount)).expect("a command can be encoded"));
         let ask = |client: StoreServiceClient, context| {
@@ -148,8 +148,7 @@ impl StoreClient {
         }
     }
 
-    /// Asks questions about the file system. The answers include all changes that were executed before
-    /// the request.
+    /// Queries the file system. The answers reflect all changes that were executed before the request.
     pub(crate) async fn fetch(&self, fetch: &Fetch) -> Result<Vec<StoreAnswer>, StoreError> {
         self.call(|client, context| {
             let fetch = fetch.clone();
@@ -158,13 +157,13 @@ impl StoreClient {
         .await
     }
 
-    /// Gives the store a database. The inner error says why this is not possible.
+    /// Upgrades the store to use a database. The inner error says why that is not possible.
     pub(crate) async fn upgrade(&self) -> Result<Result<(), String>, StoreError> {
         let upgrade = |client: StoreServiceClient, context| async move { client.upgrade(context).await }.boxed();
         Ok(self.call_for(ANSWER_TIMEOUT, upgrade).await?.0)
     }
 
-    /// Changes the members. The inner error says why this is not possible.
+    /// Changes the membership. The inner error says why that is not possible.
     pub(crate) async fn change_members(&self, change: &MemberChange) -> Result<Result<(), String>, StoreError> {
         let ask = |client: StoreServiceClient, context| {
             let change = change.clone();
@@ -173,7 +172,7 @@ impl StoreClient {
         Ok(self.call_for(OPERATION_TIMEOUT, ask).await?.0)
     }
 
-    /// Those of the extents that will never be needed again.
+    /// Returns those of the given extents that will never be needed again.
     pub(crate) async fn unneeded(&self, extents: &[ExtentId]) -> Result<Vec<ExtentId>, StoreError> {
         let ask = |client: StoreServiceClient, context| {
             let extents = extents.to_vec();
@@ -182,7 +181,7 @@ impl StoreClient {
         Ok(self.call_for(ANSWER_TIMEOUT, ask).await?.0)
     }
 
-    /// Begins to read a state that includes all changes that were executed before the request.
+    /// Starts reading a state that includes all changes that were executed before the request.
     pub(crate) async fn read_state(&self, extents: Extents) -> Result<Reader, StoreError> {
         let pins = extents == Extents::Pinned;
         let begin =
@@ -191,7 +190,7 @@ impl StoreClient {
         Ok(Reader { member, id })
     }
 
-    /// Sends a request until it is answered.
+    /// Sends a request, retrying until it gets a response.
     async fn call<T: Send + 'static>(
         &self,
         request: impl Fn(StoreServiceClient, Context) -> Sent<T> + Send,
@@ -199,10 +198,10 @@ impl StoreClient {
         Ok(self.call_for(ANSWER_TIMEOUT, request).await?.0)
     }
 
-    /// Sends a request until the primary answers it. Returns the answer, and the member that has given it.
+    /// Sends a request, retrying until the primary responds. Returns the response and the member that sent it.
     ///
-    /// `answer_timeout` is for the first attempt. Returns an error if the primary refuses the request itself, if
-    /// the members are outdated, or if no primary answers within [`OPERATION_TIMEOUT`].
+    /// `answer_timeout` applies to the first attempt. Fails if the primary rejects the request itself, if the members
+    /// are outdated, or if no primary responds within [`OPERATION_TIMEOUT`].
     async fn call_for<T: Send + 'static>(
         &self,
         mut answer_timeout: Duration,
@@ -212,20 +211,21 @@ impl StoreClient {
         loop {
             let member = self.member(began).await?;
             let sent: Sent<T> = if self.is_retry_on_slow_link() {
-                // Repeating a slow request to a member that refuses it would count as progress, and hide an outage.
+                // Resending a slow request to a member that keeps rejecting it would count as progress, and hide an
+                // outage.
                 send_after_probe(member.client.clone(), request(member.client.clone(), context()))
             } else {
                 request(member.client.clone(), context())
             };
 
-            // The layers of the answer are, from the outside: a timeout, a broken connection, and a refusal.
+            // From the outside in, the nested results represent a timeout, a broken connection and a rejection.
             let (problem, hint) = match member.answer(answer_timeout, sent).await {
                 Some(Ok(Ok(answer))) => {
                     *self.silent_since.lock() = None;
                     self.search.lock().await.route.on_success();
                     return Ok((answer, member));
                 }
-                // These refusals are final. After all other failures, the search for the primary continues.
+                // These rejections are final. After any other failure, the search for the primary continues.
                 Some(Ok(Err(refusal @ (Refusal::Denied(_) | Refusal::TooLarge)))) => {
                     *self.silent_since.lock() = None;
                     return Err(StoreError::Refused(refusal));
@@ -243,7 +243,7 @@ impl StoreClient {
         }
     }
 
-    /// Whether the last attempt has failed, and the link has recently carried a slow message.
+    /// Whether the last attempt failed, and the link has recently carried a slow message.
     fn is_retry_on_slow_link(&self) -> bool {
         !self.silent_for().is_zero() && self.link.idle_for() < OPERATION_TIMEOUT
     }
@@ -259,7 +259,7 @@ impl StoreClient {
                 let tried: Vec<String> = search.route.tried().iter().map(ToString::to_string).collect();
                 return Err(StoreError::NoPrimary(tried.join("; ")));
             }
-            // A mount that has been connected may have unsaved changes, so it treats this like any other outage.
+            // A mount that was connected before may have unsaved changes, so it treats this like any other outage.
             if !search.has_connected
                 && search.route.finds_only_outdated()
                 && let Some(tried) = search.route.tried().last()
@@ -289,7 +289,7 @@ impl StoreClient {
         }
     }
 
-    /// Searches for another member, unless another request has found one already.
+    /// Moves on to another member, unless another request has already found one.
     async fn leave(&self, member: &Arc<Member>, answer: String, hint: Option<String>) {
         self.silent_since.lock().get_or_insert_with(Instant::now);
         let mut search = self.search.lock().await;
@@ -300,12 +300,12 @@ impl StoreClient {
     }
 }
 
-/// The commands of a *probe*: a small request that changes nothing, and that only a primary accepts.
+/// The commands for a probe: a small request that changes nothing, and that only a primary accepts.
 fn probe() -> Vec<Bytes> {
     vec![postcard::to_vec(&Command::NOTHING).expect("a command can be encoded").into()]
 }
 
-/// Sends a request only if the member accepts a probe. Otherwise the probe's refusal is the answer.
+/// Sends a request only if the member accepts a probe. Otherwise, returns the probe's rejection.
 fn send_after_probe<T: Send + 'static>(client: StoreServiceClient, request: Sent<T>) -> Sent<T> {
     let probe = probe();
     async move {

@@ -1,4 +1,4 @@
-//! Reads the rows of the file system from one member.
+//! Reads the file system's rows from one member.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::model::limits::OPERATION_TIMEOUT;
 use crate::model::service::{Marker, Page, ReaderId};
 use crate::store::database::Database;
 
-/// Size of the rows that [`Reader::copy_to`] writes in one transaction, in bytes.
+/// How many bytes of rows [`Reader::copy_to`] writes per transaction.
 const TRANSACTION_BYTES: usize = 16 << 20;
 
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub(crate) struct Reader {
 }
 
 impl Reader {
-    /// Begins to read the checkpoints of a member.
+    /// Starts reading a member's checkpoints.
     pub(crate) async fn of_checkpoints(member: Arc<Member>, marker: Marker) -> Result<Self, String> {
         let id = member.ask(|client| client.read_checkpoints(context(), marker)).await?;
         Ok(Reader {
@@ -37,8 +37,8 @@ impl Reader {
         page.map_err(|problem| format!("cannot read the database of the member at {}: {problem}", self.member.endpoint))
     }
 
-    /// Writes the next pages to a database, until it has the member's state after one op. `on_page` gets the size of
-    /// each page in bytes.
+    /// Writes the remaining pages to a database, until it matches the member's state as of a single op. `on_page` is
+    /// called with the size of each page in bytes.
     pub(crate) async fn copy_to(&self, database: &Database, mut on_page: impl FnMut(u64)) -> Result<(), String> {
         let mut rows = Vec::new();
         let mut bytes = 0;
@@ -60,13 +60,13 @@ impl Reader {
         }
     }
 
-    /// Without this call, the member ends the reader after a minute.
+    /// Closes the reader. Without this call, the member closes it after a minute.
     pub(crate) async fn end(self) {
         drop(timeout(OPERATION_TIMEOUT, self.member.client.end_reading(context(), self.id)).await);
     }
 }
 
-/// Writes rows in one transaction, on a thread that may block. A row without a value is removed.
+/// Writes rows in one transaction, on a blocking thread. A row without a value is deleted.
 async fn write_rows(database: &Database, rows: Vec<(Bytes, Option<Bytes>)>) -> Result<(), String> {
     let target = database.clone();
     let write = move || target.write(rows.iter().map(|(key, value)| (key, value)));

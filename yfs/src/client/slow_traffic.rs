@@ -1,20 +1,20 @@
 //! Distinguishes a slow link from a dead one.
 //!
-//! **Time in which the bytes of a request or answer still arrive does not count as silence.** `model/receipts.rs` has
-//! the evidence. Messages that arrive at once are no evidence.
+//! **Time during which the bytes of a request or response are still arriving does not count as silence.** The evidence
+//! comes from `model/receipts.rs`. Messages that arrive all at once provide no evidence.
 //!
-//! **A store that only refuses keeps no wait alive.** `primary.rs` probes a member before it repeats a slow request,
-//! and `member.rs` ignores the uploads to a member that has refused the last one.
+//! **A store that only rejects requests does not keep a wait alive.** `primary.rs` probes a member before it retries a
+//! slow request, and `member.rs` ignores uploads to a member that rejected the last one.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Time for which a link counts as slow after its last progress. It covers several retransmissions.
+/// How long a link counts as slow after its last progress. This covers several retransmissions.
 const RECENT: Duration = Duration::from_secs(10);
 
-/// The last time at which a part of a slow message has arrived. Clones share it.
+/// When part of a slow message last arrived. Clones share this value.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SlowTraffic(Arc<Mutex<Option<Instant>>>);
 
@@ -23,7 +23,7 @@ impl SlowTraffic {
         *self.0.lock() = Some(Instant::now());
     }
 
-    /// Time since the last progress, or the greatest duration if there was none.
+    /// Time since the last progress, or the maximum duration if there was none.
     pub(crate) fn idle_for(&self) -> Duration {
         self.0.lock().map_or(Duration::MAX, |last| last.elapsed())
     }

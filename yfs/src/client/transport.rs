@@ -1,8 +1,7 @@
-//! HTTP for the S3 client, with a timeout that measures missing progress.
+//! An HTTP transport for the S3 client, which times out on lack of progress.
 //!
-//! A request fails if no byte is sent or received for a while. So a large request on a slow link can finish,
-//! and a request that hangs is noticed early. An upload also gets the time that `uplink.rs` expects it
-//! to spend in buffers.
+//! A request fails if no bytes are sent or received for a while, so a large request on a slow link can finish, while a
+//! hung request is noticed early. An upload is also allowed the time that `uplink.rs` expects it to spend in buffers.
 
 use std::io;
 use std::sync::Arc;
@@ -20,19 +19,19 @@ use tokio::time::sleep;
 use super::uplink::Uplink;
 use crate::model::limits::OPERATION_TIMEOUT;
 
-/// Bytes of a request that count as one step of progress.
+/// Number of request bytes that count as one step of progress.
 const STEP_BYTES: usize = 32 << 10;
-/// Time between two checks of a silent upload, whose timeout changes with the other uploads.
+/// Interval between checks of a silent upload, whose timeout depends on the other uploads.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 tokio::task_local! {
-    /// Longest time without progress for the requests of a future. The default is [`OPERATION_TIMEOUT`].
+    /// How long the current future's requests may go without progress. The default is [`OPERATION_TIMEOUT`].
     pub(super) static SILENCE_MAX: Duration;
 }
 
 #[derive(Debug)]
 pub(super) struct Connector {
-    /// Whether the certificates of the system are loaded. A host without any can use plain HTTP.
+    /// Whether to load the system's certificates. A host that has none can still use plain HTTP.
     pub(super) needs_certificates: bool,
     pub(super) uplink: Arc<Uplink>,
 }
@@ -47,7 +46,7 @@ impl HttpConnector for Connector {
     }
 }
 
-/// Lets several S3 clients use the same connections.
+/// Lets several S3 clients share connections.
 #[derive(Debug)]
 pub(super) struct Shared(pub(super) HttpClient);
 
@@ -89,7 +88,7 @@ impl HttpService for Transport {
 }
 
 impl Transport {
-    /// Sends a request and reads its whole answer.
+    /// Sends a request and reads the whole response.
     async fn exchange(&self, request: HttpRequest, progress: &Arc<Notify>) -> Result<HttpResponse, HttpError> {
         let failed = |error: reqwest::Error| HttpError::new(HttpErrorKind::Request, error.without_url());
         let (head, body) = request.into_parts();
@@ -99,7 +98,7 @@ impl Transport {
         request = if body.len() <= STEP_BYTES {
             request.body(body)
         } else {
-            // The connection takes the next step when it has room for it.
+            // The connection pulls the next chunk when it has room for it.
             let steps = (0..body.len()).step_by(STEP_BYTES);
             let has_length = [(reqwest::header::CONTENT_LENGTH, body.len().into())].into_iter().collect();
             request.headers(has_length).body(reqwest::Body::wrap_stream(futures::stream::iter(steps.map(

@@ -1,48 +1,48 @@
-//! Fits the uploads to the measured speed of the link to the bucket.
+//! Paces uploads to the measured speed of the link to the bucket.
 //!
-//! Buffers in the kernel and in proxies take a whole extent at once, so a slow upload looks like one that hangs.
-//! Therefore only as many uploads begin as the link can finish soon, and their timeout includes that time.
+//! Kernel and proxy buffers absorb a whole extent at once, so a slow upload looks like a hung one. We therefore start
+//! only as many uploads as the link can finish soon, and include that time in their timeout.
 
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Time in which the link should finish all uploads that are under way.
+/// Target time for the link to finish all uploads in flight.
 const BACKLOG: Duration = Duration::from_secs(2);
-/// Bytes that may always be under way. Two extents keep the link busy while one of them waits for its answer.
+/// Bytes that are always allowed in flight. Two extents keep the link busy while one is waiting for its response.
 const WINDOW_MIN_BYTES: f64 = (2 << 20) as f64;
 /// Assumed speed before the first upload and after a failure, in bytes per second.
 const RATE_UNKNOWN: f64 = (256 << 10) as f64;
 /// Factor by which an upload may be slower than expected.
 const TOLERANCE: f64 = 3.0;
-/// Upper limit of [`Uplink::drain_time`].
+/// Upper bound on [`Uplink::drain_time`].
 const DRAIN_MAX: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]
 pub(super) struct Uplink {
     state: Mutex<State>,
-    /// Uploads begin in the order of their calls, because the log needs the oldest extent first.
+    /// Uploads start in call order, because the log needs the oldest extent first.
     queue: tokio::sync::Mutex<()>,
     ended: Notify,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// Size of the uploads that are under way.
+    /// Total size of the uploads in flight.
     running_bytes: u64,
-    /// Size of all uploads that have succeeded.
+    /// Total size of all successful uploads.
     confirmed_bytes: u64,
-    /// Speed of the link during the last upload in bytes per second, if that upload has succeeded.
+    /// The link's speed during the last upload, in bytes per second, if that upload succeeded.
     rate: Option<f64>,
 }
 
-/// One attempt of an upload. It occupies the link until it is dropped.
+/// One upload attempt, which occupies the link until it is dropped.
 pub(super) struct Upload<'a> {
     uplink: &'a Uplink,
     bytes: u64,
     began: Instant,
-    /// [`State::confirmed_bytes`] at its beginning.
+    /// The value of [`State::confirmed_bytes`] when the attempt started.
     confirmed_before: u64,
 }
 
@@ -58,12 +58,12 @@ impl Uplink {
         Upload { uplink: self, bytes, began: Instant::now(), confirmed_before: state.confirmed_bytes }
     }
 
-    /// Whether the last upload has succeeded.
+    /// Whether the last upload succeeded.
     pub(super) fn works(&self) -> bool {
         self.state.lock().rate.is_some()
     }
 
-    /// Longest time that the running uploads should need to leave all buffers.
+    /// Upper bound on how long the uploads in flight should take to leave all buffers.
     pub(super) fn drain_time(&self) -> Duration {
         let state = self.state.lock();
         let seconds = TOLERANCE * state.running_bytes as f64 / state.rate.unwrap_or(RATE_UNKNOWN);
@@ -78,7 +78,7 @@ impl State {
 }
 
 impl Upload<'_> {
-    /// Updates the speed of the link with the result of this attempt.
+    /// Updates the link's speed with the result of this attempt.
     pub(super) fn end(self, has_succeeded: bool) {
         let mut state = self.uplink.state.lock();
         state.confirmed_bytes += if has_succeeded { self.bytes } else { 0 };

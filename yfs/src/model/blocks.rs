@@ -1,4 +1,4 @@
-//! The arithmetic of data blocks.
+//! Data block arithmetic.
 
 use bytes::Bytes;
 
@@ -9,12 +9,12 @@ pub(crate) fn block_of(offset: u64) -> u32 {
     u32::try_from(offset / BLOCK_BYTES as u64).unwrap_or(u32::MAX)
 }
 
-/// First byte of a block.
+/// Offset of a block's first byte.
 pub(crate) fn start_of(block: u32) -> u64 {
     u64::from(block) * BLOCK_BYTES as u64
 }
 
-/// A block that starts at `start`, with zeros from `from` up to `to`. `None` if nothing is left.
+/// Returns the block that starts at `start`, with the range from `from` to `to` zeroed, or `None` if nothing is left.
 pub(crate) fn cleared(bytes: &Bytes, start: u64, from: u64, to: u64) -> Option<Bytes> {
     let place = |offset: u64| usize::try_from(offset.saturating_sub(start)).unwrap_or(usize::MAX).min(bytes.len());
     let from = place(from);

@@ -1,6 +1,6 @@
-//! Changes of the file system, and the commands that carry them to the store.
+//! File system changes, and the commands that carry them to the store.
 //!
-//! The enums are stored in logs, so variants are only added at the end.
+//! These enums are persisted in logs, so new variants must be added at the end.
 
 use std::fmt;
 
@@ -10,20 +10,20 @@ use serde::{Deserialize, Serialize};
 use super::inode::{Entry, Extra, Ino, Inode, Name, Time};
 use super::ranges::Ranges;
 
-/// Number of a mount in the store. Numbers are never reused.
+/// Identifies a mount in the store. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct MountId(pub(crate) u64);
 
-/// Fencing token of a lock.
+/// A lock's fencing token.
 pub(crate) type Token = u64;
 
-/// Name of an extent. An extent has whole data blocks of a file. The store's members keep it as a
-/// file on their disks, or it is an object in a bucket. Names are never reused.
+/// Identifies an extent, which holds whole data blocks of a file. An extent is stored either as a file on each member's
+/// disk, or as an object in a bucket. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct ExtentId {
-    /// The mount that has written it.
+    /// The mount that wrote it.
     pub(crate) mount: MountId,
-    /// Number among the extents of that mount. The first one is random, and later ones are greater.
+    /// Its number among that mount's extents. Numbers start at a random value and increase.
     pub(crate) number: u64,
 }
 
@@ -33,27 +33,27 @@ impl fmt::Display for ExtentId {
     }
 }
 
-/// Id of a member's directory for extents. A new directory gets a new id.
+/// Identifies a member's extent directory. A new directory gets a new id.
 pub(crate) type CopyId = u128;
 
-/// One change. It contains new values, not differences.
+/// A single change. It contains new values rather than deltas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Change {
     /// Creates an inode.
     Create(Ino, Inode),
     /// Replaces an inode.
     Update(Ino, Inode),
-    /// Sets or removes an entry of a directory.
+    /// Sets or removes a directory entry.
     Entry(Ino, Name, Option<Entry>),
     /// Sets or removes an extended attribute.
     Attribute(Ino, Name, Option<Bytes>),
-    /// Replaces the locks on ranges.
+    /// Replaces the byte-range locks.
     Ranges(Ino, Ranges),
-    /// Overwrites a part of a data block. The block may be in an extent only after [`Command::UsePatches`].
+    /// Overwrites part of a data block. If the block is in an extent, this requires [`Command::UsePatches`].
     Write {
         ino: Ino,
         block: u32,
-        /// Offset of the bytes in the block.
+        /// Offset of the bytes within the block.
         offset: u32,
         bytes: Bytes,
     },
@@ -61,10 +61,10 @@ pub(crate) enum Change {
     Block {
         ino: Ino,
         block: u32,
-        /// The bytes. If there are fewer than a block has, the rest of the block is zeros.
+        /// The data. If it is shorter than a block, the rest is zeros.
         bytes: Bytes,
     },
-    /// Replaces data blocks by those of an extent.
+    /// Replaces data blocks with those of an extent.
     Refer {
         ino: Ino,
         /// Number of the first block.
@@ -72,41 +72,40 @@ pub(crate) enum Change {
         /// Number of blocks.
         count: u32,
         extent: ExtentId,
-        /// The directories that have the extent. They must belong to a majority of the members, unless the
-        /// extent is in the bucket.
+        /// The extent directories that have a copy. They must cover a majority of the members, unless the extent is in
+        /// the bucket.
         copies: Vec<CopyId>,
     },
-    /// Replaces data by zeros. A block in an extent is removed even if it is cleared only partly, so a
-    /// [`Change::Block`] with the rest must follow. A patched block keeps its rest.
+    /// Zeroes a range of data. A block in an extent is removed even if it is only partly cleared, so a
+    /// [`Change::Block`] with the remainder must follow. A patched block keeps its remainder.
     Clear {
         ino: Ino,
         /// First byte.
         from: u64,
-        /// Byte after the last one.
+        /// End of the range, exclusive.
         to: u64,
     },
-    /// The mount has the inode open, so it must exist until [`Change::Close`], even without a name.
+    /// The mount has the inode open, so it must exist until [`Change::Close`], even if it is unlinked.
     Open(Ino),
     /// The mount has closed the inode.
     Close(Ino),
 }
 
-/// The changes of one operation, or of a part of a large write. The store makes all of them or
-/// none.
+/// The changes made by one operation, or by part of a large write. The store applies them atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
-    /// The inodes whose locks cover the changes, with the fencing tokens of these locks.
+    /// The inodes whose locks cover the changes, with the locks' fencing tokens.
     pub(crate) locks: Vec<(Ino, Token)>,
     /// The changes, in order.
     pub(crate) changes: Vec<Change>,
 }
 
 impl Record {
-    /// Upper bound of the encoded size in bytes.
+    /// Upper bound on the encoded size, in bytes.
     pub(crate) fn size_bytes(&self) -> usize {
-        /// Upper bound for the numbers of a change.
+        /// Upper bound on the size of a change's numeric fields.
         const CHANGE_BYTES: usize = 160;
-        /// Upper bound for a lock on a range.
+        /// Upper bound on the size of a byte-range lock.
         const RANGE_BYTES: usize = 48;
         let text = |change: &Change| match change {
             Change::Create(_, inode) | Change::Update(_, inode) => match &inode.extra {
@@ -124,21 +123,21 @@ impl Record {
     }
 }
 
-/// A command of the replicated store.
+/// A command for the replicated store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Command {
     /// Adds a mount.
     Join(Join),
-    /// Makes the changes of a mount.
+    /// Applies a mount's changes.
     Commit {
         mount: MountId,
-        /// Number of the first of these records. A mount numbers its records from 1.
+        /// Sequence number of the first record. A mount numbers its records from 1.
         number: u64,
         /// The operations, in order.
         records: Vec<Record>,
     },
-    /// Registers the locks under which a mount is about to read. After it, the store refuses
-    /// changes under older locks of these inodes.
+    /// Registers the locks under which a mount is about to read. From then on, the store rejects changes made under
+    /// older locks on these inodes.
     Claim {
         mount: MountId,
         /// The locks.
@@ -147,49 +146,48 @@ pub(crate) enum Command {
     /// Reserves inode numbers for a mount.
     Reserve {
         mount: MountId,
-        /// How many.
+        /// How many numbers to reserve.
         count: u64,
     },
-    /// Registers a member's directory for extents.
+    /// Registers a member's extent directory.
     Extents {
-        /// Number of the member.
+        /// The member's id.
         member: u64,
         /// Its directory.
         copy: CopyId,
     },
-    /// Removes the mounts of a session of the lock service. The store refuses their later changes.
+    /// Removes the mounts that belong to a lock service session. The store rejects any further changes from them.
     Remove {
-        /// Cluster of the lock service.
+        /// The lock service's cluster id.
         locks: u128,
         session: u64,
     },
-    /// Moves the state into a database on each member. It has no effect if the store has one. The
-    /// following commands exist only in such a store.
+    /// Moves the state into a database on each member, unless the store already has one. The commands below only exist
+    /// in such a store.
     Upgrade {
-        /// Random id of the file system.
+        /// A random id for the file system.
         id: u128,
     },
-    /// Removes further objects of a removed file.
+    /// Removes more of a deleted file's objects.
     Reap,
-    /// Lets later mounts keep their extents in a bucket, or changes the address of that bucket. There must
-    /// be no mounts.
+    /// Makes future mounts keep their extents in a bucket, or changes that bucket's address. There must be no mounts.
     SetBucket(BucketAddress),
     /// Adds a mount that keeps its extents in the bucket.
     JoinWithBucket(Join),
-    /// Forgets the directory for extents of a member that was removed.
+    /// Forgets a removed member's extent directory.
     Retire {
         member: u64,
     },
-    /// Keeps all extents until [`Command::Unpin`], for the backup with this reader.
+    /// Keeps all extents until [`Command::Unpin`], for the backup that uses this reader.
     Pin(u128),
     Unpin(u128),
-    /// Lets mounts overwrite parts of blocks in extents. All members must know patches.
+    /// Lets mounts overwrite parts of blocks in extents. All members must support patches.
     UsePatches,
-    /// Lets mounts replay their logs. All members must know this command and the next two.
+    /// Lets mounts replay their logs. All members must support this command and the next two.
     UseReplays,
-    /// Asks how many records of a removed mount were executed. It changes nothing.
+    /// Asks how many of a removed mount's records were executed. This changes nothing.
     CountExecuted(MountId),
-    /// Like [`Command::Commit`], for the records of an earlier session of the same process. They have their old
+    /// Like [`Command::Commit`], but for records from an earlier session of the same process, which keep their old
     /// fencing tokens.
     Replay {
         mount: MountId,
@@ -199,26 +197,26 @@ pub(crate) enum Command {
 }
 
 impl Command {
-    /// Changes nothing, because no session has this number. All releases know it.
+    /// A no-op, because no session has this number. All versions support it.
     pub(crate) const NOTHING: Command = Command::Remove { locks: 0, session: 0 };
 }
 
-/// Where a bucket is. Keys are never part of the replicated state.
+/// A bucket's location. Keys are never part of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BucketAddress {
     pub(crate) name: String,
-    /// Start of the names of the objects, without a slash at either end.
+    /// Prefix of the object names, without a leading or trailing slash.
     pub(crate) prefix: String,
     /// URL of the S3 server.
     pub(crate) endpoint: String,
     pub(crate) region: String,
 }
 
-/// The bucket of a file system.
+/// The bucket that a file system uses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BucketUse {
     pub(crate) address: BucketAddress,
-    /// The first mount whose extents are in the bucket. Those of earlier mounts are on the members.
+    /// The first mount whose extents are in the bucket. Earlier mounts' extents are on the members.
     pub(crate) first_mount: MountId,
 }
 
@@ -237,20 +235,20 @@ impl fmt::Display for BucketAddress {
 /// A new mount.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Join {
-    /// Cluster of the lock service.
+    /// The lock service's cluster id.
     pub(crate) locks: u128,
     /// The mount's session with the lock service.
     pub(crate) session: u64,
-    /// Where the mount is. Only shown to people.
+    /// The mount's location, for display only.
     pub(crate) place: Place,
-    /// The current time, for the root directory of a new file system.
+    /// The current time, used for the root directory of a new file system.
     pub(crate) time: Time,
 }
 
-/// Where a mount is.
+/// A mount's location.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Place {
-    /// Name of the host.
+    /// The hostname.
     pub(crate) host: String,
     pub(crate) directory: String,
     pub(crate) pid: u32,
@@ -259,9 +257,9 @@ pub(crate) struct Place {
 /// The space that a file system uses, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Used {
-    /// In the memory of each member.
+    /// Space in each member's memory.
     pub(crate) memory: u64,
-    /// In extents, and in the database if the store has one.
+    /// Space in extents, and in the database if the store has one.
     pub(crate) disk: u64,
 }
 
@@ -270,7 +268,7 @@ pub(crate) struct Used {
 pub(crate) enum Done {
     /// The mount was added.
     Joined(MountId),
-    /// The changes were made, by this command or before. Contains the used space.
+    /// The changes have been applied, by this command or an earlier one. Contains the used space.
     Committed(Used),
     /// The locks are registered.
     Claimed,
@@ -280,36 +278,36 @@ pub(crate) enum Done {
     Known,
     /// The session has no mounts.
     Removed,
-    /// Number of the last executed record of a removed mount. `None` if the mount must not replay its log.
+    /// Number of a removed mount's last executed record, or `None` if the mount must not replay its log.
     Executed(Option<u64>),
 }
 
 /// Why the store did not execute a command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(crate) enum Denial {
-    /// The mount is not in the store: its session ended, or one of its changes was refused.
+    /// The mount is not in the store, because its session ended or one of its changes was rejected.
     #[error("the store has ended this mount's session")]
     Fenced,
     /// Records before this one are missing. Contains the number of the last one that was executed.
     #[error("the store is missing earlier changes from this mount (expected record {})", .0 + 1)]
     Gap(u64),
-    /// Too few members have an extent of the commit, for example because one of them was replaced.
-    /// The mount must store its extents again.
+    /// Too few members have one of the commit's extents, for example because a member was replaced. The mount must
+    /// store its extents again.
     #[error("too few members have a copy of extent {0}")]
     FewCopies(ExtentId),
-    /// Another mount has used a newer lock of this inode.
+    /// Another mount has used a newer lock on this inode.
     #[error("another mount has taken over the lock on inode {0}")]
     StaleLock(Ino),
-    /// The record contradicts the state of the store. This is a bug or damage.
+    /// The record contradicts the store's state, which indicates a bug or corruption.
     #[error("{}", explain_invalid(.0))]
     Invalid(String),
-    /// The mount uses another lock service than the mounts that exist.
+    /// The mount uses a different lock service from the existing mounts.
     #[error(
         "the other mounts use a different lock cluster; mount with the same lock servers as they do, or run \
          'yfs remove-mounts' if that cluster is permanently lost"
     )]
     OtherLocks,
-    /// An operator's command is not possible now.
+    /// An operator's command cannot be carried out right now.
     #[error("{}", explain_impossible(.0))]
     Impossible(String),
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use rustix::fs::FileType;
 use serde::{Deserialize, Serialize};
 
-/// Number of an inode. Numbers are never reused.
+/// An inode number. Numbers are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub(crate) struct Ino(pub(crate) u64);
 
@@ -24,68 +24,68 @@ impl fmt::Display for Ino {
 /// Name of a directory entry or an extended attribute.
 pub(crate) type Name = Bytes;
 
-/// A time since 1970. Earlier times have negative seconds.
+/// A time relative to the Unix epoch. Earlier times have negative seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Time {
     /// Whole seconds, rounded down.
     pub(crate) seconds: i64,
-    /// Nanoseconds after them, below 10^9.
+    /// Additional nanoseconds, below 10^9.
     pub(crate) nanoseconds: u32,
 }
 
-/// What the file system knows about a file, except for its data, entries and extended attributes.
+/// A file's metadata: everything except its data, entries and extended attributes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Inode {
     /// Type and permissions, as in `st_mode`.
     pub(crate) mode: u32,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
-    /// Number of names. A directory also counts itself and its subdirectories.
+    /// The link count. A directory also counts itself and its subdirectories.
     pub(crate) links: u32,
-    /// Length of a file or of a link's target, in bytes.
+    /// Length of a file or of a symbolic link's target, in bytes.
     pub(crate) size: u64,
     pub(crate) device: u32,
-    /// Last access. It changes only if a program sets it, not when the file is read.
+    /// Access time. It only changes if an application sets it, not when the file is read.
     pub(crate) accessed: Time,
-    /// Last change of the content.
+    /// When the content last changed.
     pub(crate) modified: Time,
-    /// Last change of the inode.
+    /// When the inode last changed.
     pub(crate) changed: Time,
-    /// What only some types have.
+    /// Type-specific fields.
     pub(crate) extra: Extra,
 }
 
-/// What only some types of inodes have.
+/// Fields that only some types of inode have.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Extra {
     /// Files, devices, sockets and pipes.
     None,
     /// A directory.
     Directory {
-        /// The directory that contains it. The root contains itself.
+        /// The parent directory. The root is its own parent.
         parent: Ino,
-        /// Number of its entries.
+        /// Number of entries.
         entries: u64,
-        /// Place of the next new entry.
+        /// Listing position for the next new entry.
         next_place: u64,
     },
     /// The target of a symbolic link.
     Link(Bytes),
 }
 
-/// An entry of a directory.
+/// A directory entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Entry {
     pub(crate) ino: Ino,
-    /// Type of the inode, as in `st_mode`.
+    /// The inode's type, as in `st_mode`.
     pub(crate) kind: u32,
-    /// Place in the order of the listing. It never changes while the name exists, so a program can continue a listing
-    /// while entries are added and removed.
+    /// Position in the directory listing. It never changes while the name exists, so an application can continue a
+    /// listing while entries are being added and removed.
     pub(crate) place: u64,
 }
 
 impl Inode {
-    /// A directory that belongs to root. Its parent is the root directory.
+    /// A directory owned by root, whose parent is the root directory.
     pub(crate) fn empty_directory(permissions: u32, time: Time) -> Self {
         Inode {
             mode: FileType::Directory.as_raw_mode() | permissions,
@@ -111,13 +111,13 @@ impl Inode {
 }
 
 impl Time {
-    /// The time of this host's clock.
+    /// The current time on this host's clock.
     pub(crate) fn now() -> Self {
         SystemTime::now().into()
     }
 
-    /// Returns the current time. If this host's clock is not after `last`, returns `last` plus one
-    /// nanosecond. So the times of a file always increase, although several hosts change it.
+    /// Returns the current time, or `last` plus one nanosecond if this host's clock is not past `last`. This keeps a
+    /// file's timestamps increasing even when several hosts modify it.
     pub(crate) fn after(last: Time) -> Self {
         let now = Time::now();
         if now > last {

@@ -1,4 +1,4 @@
-//! What the store and the mounts share: inodes, changes, and the messages between them.
+//! Types shared by the store and the mounts: inodes, changes, and the messages between them.
 
 pub(crate) mod blocks;
 pub(crate) mod change;

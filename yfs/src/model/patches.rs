@@ -1,4 +1,4 @@
-//! Small writes over a block whose other bytes are elsewhere.
+//! Small writes on top of a block that is stored elsewhere.
 //!
 //! A patch lets the mount accept a write without reading the block, which would make the write depend on the bucket.
 
@@ -8,21 +8,21 @@ use serde::{Deserialize, Serialize};
 use super::change::ExtentId;
 use super::limits::BLOCK_BYTES;
 
-/// A block of an extent, of which parts are overwritten.
+/// A block in an extent, parts of which have been overwritten.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Patched {
     pub(crate) extent: ExtentId,
-    /// Number of the block in the extent.
+    /// Index of the block within the extent.
     pub(crate) index: u32,
     pub(crate) patches: Patches,
 }
 
-/// Offsets in a block with their bytes, in ascending order. They neither overlap nor touch.
+/// Offsets within a block and their bytes, in ascending order. They neither overlap nor touch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Patches(Vec<(usize, Bytes)>);
 
 impl Patches {
-    /// Overwrites the bytes from `offset` on.
+    /// Overwrites the bytes starting at `offset`.
     pub(crate) fn add(&mut self, offset: usize, data: &[u8]) {
         let first = self.0.partition_point(|(start, bytes)| start + bytes.len() < offset);
         let end = self.0.partition_point(|(start, _)| *start <= offset + data.len());
@@ -33,7 +33,7 @@ impl Patches {
         self.0.splice(first..end, [(start, joined.into())]);
     }
 
-    /// Returns a block with these patches. If `block` is short, its rest is zeros.
+    /// Returns `block` with these patches applied. A short block is treated as padded with zeros.
     pub(crate) fn over(&self, block: &[u8]) -> Bytes {
         let mut whole = block.to_vec();
         self.0.iter().for_each(|(offset, bytes)| overwrite(&mut whole, *offset, bytes));
@@ -49,13 +49,13 @@ impl Patches {
         self.0.len()
     }
 
-    /// Upper bound of the encoded size in bytes. An offset or a length in a block takes at most two.
+    /// Upper bound on the encoded size, in bytes. An offset or length within a block takes at most two bytes.
     pub(crate) fn size_bytes(&self) -> usize {
         self.0.iter().map(|(_, bytes)| 4 + bytes.len()).sum()
     }
 }
 
-/// Overwrites a part of a block, and extends the block with zeros if it is too short.
+/// Overwrites part of a block, extending it with zeros if it is too short.
 pub(crate) fn overwrite(block: &mut Vec<u8>, offset: usize, data: &[u8]) {
     block.resize(block.len().max(offset + data.len()), 0);
     block[offset..offset + data.len()].copy_from_slice(data);

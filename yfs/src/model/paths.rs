@@ -1,10 +1,10 @@
-//! Turns inode numbers into paths, to name damaged files and lost changes.
+//! Turns inode numbers into paths, for reporting damaged files and lost changes.
 
 use std::collections::BTreeMap;
 
 use super::inode::{Ino, Name};
 
-/// One directory and name for each of some inodes.
+/// Maps a set of inodes to one parent directory and name each.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Paths(BTreeMap<Ino, (Ino, Name)>);
 
@@ -17,7 +17,7 @@ impl Paths {
         self.0.remove(&ino);
     }
 
-    /// The directory and the name of an inode.
+    /// An inode's parent directory and name.
     pub(crate) fn entry(&self, ino: Ino) -> Option<(Ino, &Name)> {
         self.0.get(&ino).map(|(dir, name)| (*dir, name))
     }
@@ -32,10 +32,10 @@ impl Paths {
         format!("{}/{}", self.of(dir).trim_end_matches('/'), one_line(name))
     }
 
-    /// The path from the root, on one line. It begins with an inode number if a name is missing.
+    /// The path from the root, as a single line. It starts with an inode number if a name is missing.
     pub(crate) fn of(&self, mut ino: Ino) -> String {
         let mut path = String::new();
-        // The limit ends a cycle.
+        // The bound guards against cycles.
         for _ in 0..self.0.len() {
             let Some((dir, name)) = self.0.get(&ino) else { break };
             path = format!("/{}{path}", one_line(name));

@@ -1,24 +1,24 @@
-//! Locks on byte ranges of a file, as `fcntl` and `flock` take them.
+//! Byte-range locks on a file, as taken by `fcntl` and `flock`.
 //!
-//! An owner can have a byte locked for reading or for writing. A new lock replaces the owner's old
-//! ones in its range. Locks for writing exclude the locks of all other owners.
+//! An owner can lock a byte for reading or for writing. A new lock replaces the owner's existing locks in its range.
+//! Write locks exclude all other owners' locks.
 //!
-//! The list also has the *waits* of blocked requests, in the order of their arrival. A wait is stored as a lock of
-//! `fcntl` beyond the greatest offset, so a version of yfs without waits keeps it and finds no conflict with it.
+//! The list also records blocked requests, called *waits*, in arrival order. A wait is stored as an `fcntl` lock beyond
+//! the maximum offset, so a version of yfs that does not know about waits preserves it and sees no conflict.
 //!
-//! A *claim* reserves the locks of `fcntl` for one mount. It is stored as a write lock on the whole file, which does
-//! not exclude the owners of its own mount. So it also keeps out a version of yfs without claims.
+//! A *claim* reserves a file's `fcntl` locks for one mount. It is stored as a write lock on the whole file that does
+//! not exclude owners on its own mount, so it also keeps out versions of yfs that do not know about claims.
 
 use serde::{Deserialize, Serialize};
 
 use super::change::MountId;
 
-/// Set in the first byte of a wait and in the number of its owner. Offsets of `fcntl` have 63 bits.
+/// Set in a wait's start offset and owner number. `fcntl` offsets only use 63 bits.
 const WAIT_BIT: u64 = 1 << 63;
-/// Set in the number of a claim's owner.
+/// Set in a claim's owner number.
 const CLAIM_BIT: u64 = 1 << 62;
 
-/// The system call that took a lock. Locks of different kinds have no effect on each other.
+/// The system call that took a lock. Locks of different kinds do not affect each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Kind {
     /// `fcntl`.
@@ -27,17 +27,17 @@ pub(crate) enum Kind {
     File,
 }
 
-/// The owner of locks: a process or an open file of a mount.
+/// A lock owner: a process or an open file on a mount.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Owner {
     pub(crate) mount: MountId,
     pub(crate) kind: Kind,
-    /// Number among the owners of that mount.
+    /// Identifies the owner within that mount.
     pub(crate) number: u64,
 }
 
 impl Owner {
-    /// Whether its only lock is a claim.
+    /// Whether this owner's only lock is a claim.
     pub(crate) fn is_claim(&self) -> bool {
         self.number & CLAIM_BIT != 0
     }
@@ -47,7 +47,7 @@ impl Owner {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RangeLock {
     pub(crate) owner: Owner,
-    /// The process that took the lock, for people.
+    /// The process that took the lock, for display.
     pub(crate) pid: u32,
     pub(crate) is_write: bool,
     /// First byte.
@@ -57,7 +57,7 @@ pub(crate) struct RangeLock {
 }
 
 impl RangeLock {
-    /// The claim of the handle with this number.
+    /// The claim for the given file handle.
     pub(crate) fn claim(mount: MountId, handle: u64) -> RangeLock {
         let owner = Owner { mount, kind: Kind::Range, number: handle | CLAIM_BIT };
         RangeLock { owner, pid: 0, is_write: true, start: 0, end: WAIT_BIT - 1 }
@@ -67,13 +67,13 @@ impl RangeLock {
         self.owner.is_claim()
     }
 
-    /// The entry that shows a wait for this lock.
+    /// The entry that represents a wait for this lock.
     pub(crate) fn to_wait(self) -> RangeLock {
         let owner = Owner { kind: Kind::Range, number: self.owner.number | WAIT_BIT, ..self.owner };
         RangeLock { owner, start: self.start | WAIT_BIT, ..self }
     }
 
-    /// The lock that is wanted, if this entry is a wait. Only a lock of `flock` ends at the greatest number.
+    /// The lock being waited for, if this entry is a wait. Only an `flock` lock ends at the maximum value.
     fn wanted(&self) -> Option<RangeLock> {
         let kind = if self.end == u64::MAX { Kind::File } else { Kind::Range };
         let owner = Owner { kind, number: self.owner.number & !WAIT_BIT, ..self.owner };
@@ -89,23 +89,23 @@ impl RangeLock {
     }
 }
 
-/// All locks on ranges of a file.
+/// All byte-range locks on a file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Ranges(pub(crate) Vec<RangeLock>);
 
 impl Ranges {
-    /// A lock of another owner that prevents this one.
+    /// Finds another owner's lock that conflicts with this one.
     pub(crate) fn conflict(&self, new: &RangeLock) -> Option<&RangeLock> {
         self.0.iter().find(|lock| lock.excludes(new))
     }
 
-    /// A claim of another mount than this one.
+    /// Finds a claim held by a mount other than `mount`.
     pub(crate) fn claim_of_other(&self, mount: MountId) -> Option<RangeLock> {
         self.0.iter().find(|lock| lock.is_claim() && lock.owner.mount != mount).copied()
     }
 
-    /// What a request has to wait for: a conflicting lock, or else the free lock of an earlier waiter. `own` is the
-    /// wait of the request.
+    /// What a request has to wait for: a conflicting lock, or else a free lock that an earlier waiter wants. `own` is
+    /// the request's own wait.
     pub(crate) fn obstacle(&self, new: &RangeLock, own: Option<RangeLock>) -> Option<RangeLock> {
         if let Some(lock) = self.conflict(new) {
             return Some(*lock);
@@ -113,13 +113,13 @@ impl Ranges {
         self.waits_before(new, own).find(|wanted| self.conflict(wanted).is_none())
     }
 
-    /// The conflicting locks that earlier requests wait for. `own` is the wait of the new request.
+    /// The conflicting locks that earlier requests are waiting for. `own` is the new request's own wait.
     pub(crate) fn waits_before(&self, new: &RangeLock, own: Option<RangeLock>) -> impl Iterator<Item = RangeLock> {
         let earlier = self.0.iter().take_while(move |entry| Some(**entry) != own);
         earlier.filter_map(RangeLock::wanted).filter(|wanted| wanted.excludes(new))
     }
 
-    /// The locks that requests wait for, although neither a lock nor an earlier waiter prevents them.
+    /// The locks that requests are waiting for, even though no lock or earlier waiter is in their way.
     pub(crate) fn unclaimed(&self) -> impl Iterator<Item = RangeLock> {
         let is_free = move |wanted: &RangeLock| self.conflict(wanted).is_none();
         let is_first =
@@ -127,7 +127,7 @@ impl Ranges {
         self.0.iter().filter_map(RangeLock::wanted).filter(is_free).filter(is_first)
     }
 
-    /// Whether an owner has a lock.
+    /// Whether an owner holds any lock.
     pub(crate) fn lists(&self, owner: Owner) -> bool {
         self.0.iter().any(|lock| lock.owner == owner)
     }
@@ -136,12 +136,12 @@ impl Ranges {
         self.0.iter().any(|lock| lock.owner == owner && lock.is_write)
     }
 
-    /// Removes the waits of a mount, and keeps its locks.
+    /// Removes a mount's waits, but keeps its locks.
     pub(crate) fn forget_waits(&mut self, mount: MountId) {
         self.0.retain(|entry| entry.owner.mount != mount || entry.wanted().is_none());
     }
 
-    /// Number of the locked ranges.
+    /// Number of locked ranges.
     pub(crate) fn lock_count(&self) -> usize {
         self.0.len() - self.wait_count()
     }
@@ -150,13 +150,13 @@ impl Ranges {
         self.0.iter().filter_map(RangeLock::wanted).count()
     }
 
-    /// Removes all locks of a mount that has ended.
+    /// Removes all of an ended mount's locks.
     pub(crate) fn forget(&mut self, ended: MountId) {
         self.0.retain(|lock| lock.owner.mount != ended);
     }
 
-    /// The list in which the locks of these owners of an ended mount belong to its next session. `None` if it has
-    /// none of them, for example because another mount has removed them (Y14).
+    /// Returns the list with these owners' locks transferred from an ended mount to its next session. Returns `None` if
+    /// none of them is listed, for example because another mount has removed them (Y14).
     pub(crate) fn taken_back(&self, owners: &[Owner], mount: MountId) -> Option<Ranges> {
         let is_listed = owners.iter().any(|owner| self.lists(*owner));
         let mut ranges = self.clone();
@@ -165,7 +165,7 @@ impl Ranges {
         is_listed.then_some(ranges)
     }
 
-    /// Unlocks a range of an owner.
+    /// Unlocks a range for an owner.
     pub(crate) fn unlock(&mut self, owner: Owner, start: u64, end: u64) {
         let mut rest = Vec::new();
         for lock in self.0.drain(..) {
@@ -186,7 +186,7 @@ impl Ranges {
     /// Locks a range. There must be no conflict.
     pub(crate) fn lock(&mut self, mut new: RangeLock) {
         self.unlock(new.owner, new.start, new.end);
-        // Neighbours of the same kind become one lock, so that the list stays short.
+        // Merge adjacent locks of the same kind, to keep the list short.
         self.0.retain(|lock| {
             let is_same = lock.owner == new.owner && lock.is_write == new.is_write;
             let touches = lock.end.checked_add(1) == Some(new.start) || new.end.checked_add(1) == Some(lock.start);
@@ -255,7 +255,7 @@ mod tests {
     }
 
     proptest! {
-        /// Compares the list with a table that has one entry for each byte and owner.
+        /// Compares the list with a model that has one entry per byte and owner.
         #[test]
         fn ranges_behave_like_locks_on_single_bytes(
             steps in prop::collection::vec((0..3_u64, 0..BYTES, 0..BYTES, 0..3_u8), 1..40)

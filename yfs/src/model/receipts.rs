@@ -1,8 +1,8 @@
-//! Transports that show the progress of a message on a slow link.
+//! Transports that report a message's progress on a slow link.
 //!
-//! Buffers in the kernel and in proxies hide the progress of a request from its sender. So a member sends *receipts*
-//! while a request arrives slowly. A receipt is the answer to a call that does not exist, which tarpc ignores in all
-//! versions of yfs. A client sees the progress of a slow answer by itself.
+//! Kernel and proxy buffers hide a request's progress from its sender, so a member sends *receipts* while a request is
+//! arriving slowly. A receipt is a response to a nonexistent call, which tarpc ignores in all versions of yfs. A client
+//! can observe the progress of a slow response directly.
 //!
 //! Smaller requests alone would not be enough, because a link can slow down while large ones are in flight.
 
@@ -21,21 +21,21 @@ use wire::{Connection, MAX_FRAME_BYTES, Postcard};
 
 use super::service::{StoreServiceRequest, StoreServiceResponse};
 
-/// A message is slow if it takes this long to arrive. This is also the shortest time between two receipts.
+/// A message is slow if it takes this long to arrive. This is also the minimum interval between receipts.
 const SLOW_AFTER: Duration = Duration::from_millis(100);
-/// The id of the call that a receipt answers. tarpc numbers calls from 0.
+/// The call id that receipts use. tarpc numbers real calls from 0.
 const RECEIPT: u64 = u64::MAX;
 
 type Call = ClientMessage<StoreServiceRequest>;
 type Answer = Response<StoreServiceResponse>;
 
-/// The transport of a member, which sends receipts.
+/// A member's transport, which sends receipts.
 pub(crate) fn sending(connection: Connection) -> Watched<Call, Answer> {
     let message = || Err(ServerError::new(io::ErrorKind::WouldBlock, String::new()));
     Watched::new(connection, move || Some(Response { request_id: RECEIPT, message: message() }))
 }
 
-/// The transport of a client. It calls `on_progress` when a part of a slow request or answer has arrived.
+/// A client's transport, which calls `on_progress` whenever part of a slow request or response has arrived.
 pub(crate) fn receiving(
     connection: Connection,
     on_progress: impl Fn() + Clone + Send + 'static,
@@ -52,12 +52,12 @@ pub(crate) fn receiving(
     })
 }
 
-/// A transport that notices messages that arrive slowly.
+/// A transport that detects slowly arriving messages.
 pub(crate) struct Watched<In, Out> {
     transport: tarpc::serde_transport::Transport<Counted, In, Out, Postcard<In, Out>>,
-    /// When the incomplete message began to arrive, or when its progress was last reported.
+    /// When the incomplete message started to arrive, or when its progress was last reported.
     partial_since: Option<Instant>,
-    /// Gets the reports, and may return a message for the other side.
+    /// Called on each progress report. It may return a message to send to the peer.
     on_slow: Box<dyn Fn() -> Option<Out> + Send>,
 }
 
@@ -81,7 +81,8 @@ impl<In: DeserializeOwned, Out: Serialize> Stream for Watched<In, Out> {
                 && let Some(receipt) = (self.on_slow)()
                 && matches!(self.transport.poll_ready_unpin(context), Poll::Ready(Ok(())))
             {
-                // The next read notices a broken connection, and the next receipt or answer finishes the flush.
+                // The next read will notice a broken connection, and the next receipt or response will finish the
+                // flush.
                 drop(self.transport.start_send_unpin(receipt));
                 drop(self.transport.poll_flush_unpin(context));
             }
@@ -113,7 +114,7 @@ impl<In, Out: Serialize> Sink<Out> for Watched<In, Out> {
 
 struct Counted {
     connection: Connection,
-    /// Number of the reads that have returned bytes.
+    /// Number of reads that have returned data.
     reads: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The requests of mounts to the store.
+//! The requests that mounts send to the store.
 
 use std::fmt;
 
@@ -10,57 +10,57 @@ use super::inode::{Entry, Ino, Inode, Name};
 use super::patches::Patched;
 use super::ranges::Ranges;
 
-/// [`wire::REVISION`] that a member needs for a store with a database.
+/// The [`wire::REVISION`] that a member needs for a store with a database.
 pub(crate) const DATABASE_REVISION: u32 = 4;
-/// [`wire::REVISION`] that a member needs for a store with patches.
+/// The [`wire::REVISION`] that a member needs for a store with patches.
 pub(crate) const PATCH_REVISION: u32 = 5;
-/// [`wire::REVISION`] that a member needs for a store with replays.
+/// The [`wire::REVISION`] that a member needs for a store with replays.
 pub(crate) const REPLAY_REVISION: u32 = 9;
 
-/// Requests to a member of the store. Only the primary answers those that can return a [`Refusal`],
-/// except for `unneeded`.
-/// New requests are added at the end.
+/// Requests to a store member. Those that can return a [`Refusal`] are only served by the primary, except for
+/// `unneeded`. New requests must be added at the end.
 #[tarpc::service]
 pub(crate) trait StoreService {
-    /// Executes encoded commands in order. Each has its own result.
+    /// Executes encoded commands in order, and returns a result for each.
     async fn execute(commands: Vec<Bytes>) -> Result<Vec<Result<Done, Denial>>, Refusal>;
-    /// Answers questions about a state that includes everything that was changed before the
-    /// request. The answers have the order of the questions.
+    /// Answers queries from a state that includes every change made before the request. The answers are in the same
+    /// order as the queries.
     async fn fetch(fetch: Fetch) -> Result<Vec<StoreAnswer>, Refusal>;
-    /// Stores an extent durably. Returns the directory and its free space in bytes, or the
-    /// reason why the extent was not stored.
+    /// Stores an extent durably. Returns the extent directory and its free space in bytes, or the reason why the extent
+    /// was not stored.
     async fn put_extent(extent: ExtentId, data: Bytes) -> Result<(CopyId, u64), String>;
-    /// Reads `count` blocks of an extent, from `first` on. A `count` beyond the end reads
-    /// up to the end. `None` if this member does not have them.
+    /// Reads `count` blocks of an extent, starting at `first` and stopping early at the end of the extent. Returns
+    /// `None` if this member does not have them.
     async fn get_extent(extent: ExtentId, first: u32, count: u32) -> Option<Bytes>;
-    /// Keeps the positions of the later calls. Its answer is a list of problems, which tells the caller to upgrade.
+    /// A placeholder that preserves the positions of later calls. It returns a list of problems that tells the caller
+    /// to upgrade.
     async fn retired_check() -> Result<Vec<String>, Refusal>;
-    /// The state of the member.
+    /// The member's status.
     async fn status() -> StoreStatus;
-    /// More about the state of the member. `None` if it has ended.
+    /// Further details of the member's status, or `None` if it has stopped.
     async fn details() -> Option<Details>;
-    /// Gives the store a database, patches and replays. The inner error says why this is not possible.
+    /// Upgrades the store to use a database, patches and replays. The inner error says why that is not possible.
     async fn upgrade() -> Result<Result<(), String>, Refusal>;
-    /// Begins to read a state that includes everything that was changed before the request.
-    /// With `pins`, no extent is deleted until the reader ends.
+    /// Starts reading a state that includes every change made before the request. With `pins`, no extents are deleted
+    /// until the reader finishes.
     async fn read_state(pins: bool) -> Result<ReaderId, Refusal>;
-    /// Begins to read the last checkpoint. After its last page, further rounds of pages return the rows
-    /// that later checkpoints have changed. `None` if the checkpoint does not include the marker.
+    /// Starts reading the latest checkpoint. After its last page, further rounds of pages return the rows changed by
+    /// later checkpoints. Returns `None` if the checkpoint does not include the marker.
     async fn read_checkpoints(marker: Marker) -> Option<ReaderId>;
-    /// The next rows. `None` if the reader has ended.
+    /// Returns the next rows, or `None` if the reader has been closed.
     async fn next_page(reader: ReaderId) -> Option<Page>;
     async fn end_reading(reader: ReaderId);
-    /// Those of the extents that will never be needed again. Each serving replica answers from its own
+    /// Returns those of the given extents that will never be needed again. Any active replica can answer, from its own
     /// state.
     async fn unneeded(extents: Vec<ExtentId>) -> Result<Vec<ExtentId>, Refusal>;
-    /// Reads extents. Returns for each whether this member has it without damage.
+    /// Reads extents, and returns for each one whether this member has an intact copy.
     async fn verify(extents: Vec<ExtentId>) -> Vec<bool>;
-    /// Changes the members. The inner error says why this is not possible. It can be repeated.
+    /// Changes the membership. The inner error says why that is not possible. This request is safe to retry.
     async fn change_members(change: MemberChange) -> Result<Result<(), String>, Refusal>;
     /// Whether the store uses patches.
     async fn has_patches() -> bool;
-    /// Lets an empty member help to create a store during the next seconds. Before 0.2.0, a member needs no such
-    /// request, and closes the connection.
+    /// Allows an empty member to help create a store for the next few seconds. Members older than 0.2.0 do not need
+    /// this request, and close the connection.
     async fn allow_bootstrap() -> Result<(), String>;
 }
 
@@ -71,22 +71,22 @@ pub(crate) enum MemberChange {
     Replace(u64, String),
 }
 
-/// Random number of a reader at a member.
+/// A random id for a reader on a member.
 pub(crate) type ReaderId = u128;
 
-/// Names the state of a file system after an op.
+/// Identifies a file system's state after an op.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Marker {
     pub(crate) id: u128,
     pub(crate) op: u64,
 }
 
-/// Rows of the database, in order.
+/// Database rows, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Page {
-    /// Keys and values. A row without a value was removed.
+    /// Keys and values. A row without a value has been deleted.
     pub(crate) rows: Vec<(Bytes, Option<Bytes>)>,
-    /// With these rows, the reader has the state after one op.
+    /// Whether these rows complete the reader's copy of the state as of a single op.
     pub(crate) is_last: bool,
 }
 
@@ -94,45 +94,45 @@ pub(crate) struct Page {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Totals {
     pub(crate) inodes: u64,
-    /// Estimated size of names, attributes and the data outside of extents.
+    /// Estimated size of names, attributes and data outside extents.
     pub(crate) object_bytes: u64,
     /// Size of the extents that files refer to.
     pub(crate) extent_bytes: u64,
-    /// The part of these extents that files use.
+    /// How much of these extents is actually used by files.
     pub(crate) used_bytes: u64,
 }
 
 /// What a member knows beyond its [`StoreStatus`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Details {
-    /// Id of the file system. `None` if the store has no database.
+    /// The file system's id, or `None` if the store has no database.
     pub(crate) id: Option<u128>,
     pub(crate) totals: Totals,
-    /// Space that the member's database takes on its disk.
+    /// Disk space used by the member's database.
     pub(crate) database_bytes: u64,
-    /// Bytes that the member has copied of another member's database. `None` if it needs no copy.
+    /// How many bytes of another member's database this member has copied, or `None` if it needs no copy.
     pub(crate) copied_bytes: Option<u64>,
     pub(crate) bucket: Option<BucketUse>,
-    /// Numbers and addresses of all members.
+    /// Ids and addresses of all members.
     pub(crate) members: Vec<(u64, String)>,
-    /// Time for which the member has been in its view, in ms. The list of members is at least this old.
+    /// How long the member has been in its view, in ms. The member list is at least this old.
     pub(crate) view_age_ms: u64,
     /// Number of members that must store a new extent.
     pub(crate) majority: u64,
     /// Last executed op.
     pub(crate) op: u64,
-    /// The member has had all extents that files referred to after this op.
+    /// The member has had every extent that files referred to as of this op.
     pub(crate) complete_op: u64,
-    /// The store uses patches. A request of its own returns this.
+    /// Whether the store uses patches. This is fetched with a separate request.
     #[serde(skip)]
     pub(crate) has_patches: bool,
 }
 
-/// Questions of a mount.
+/// A batch of queries from a mount.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Fetch {
     pub(crate) mount: MountId,
-    /// The locks under which it reads.
+    /// The locks under which it is reading.
     pub(crate) locks: Vec<(Ino, Token)>,
     pub(crate) asks: Vec<Ask>,
 }
@@ -141,22 +141,21 @@ pub(crate) struct Fetch {
 pub(crate) enum Ask {
     /// An inode with its extended attributes.
     Inode(Ino),
-    /// One entry of a directory.
+    /// A single directory entry.
     Entry(Ino, Name),
-    /// The entries of a directory after this name, as many as fit.
+    /// A directory's entries after this name, as many as fit.
     Entries(Ino, Name),
     /// Whether a mount exists.
     Mount(MountId),
-    /// `count` data blocks from `first` on.
+    /// `count` data blocks, starting at `first`.
     Blocks { ino: Ino, first: u32, count: u32 },
-    /// The number of blocks that are not holes. Only a store with a database gets this question and
-    /// the following ones.
+    /// The number of blocks that are not holes. This query and the ones below are only sent to a store with a database.
     BlockCount(Ino),
-    /// The first block from `from` on that has data, or that is a hole.
+    /// The first block at or after `from` that has data, or that is a hole.
     Seek { ino: Ino, from: u32, wants_data: bool },
-    /// The blocks of a window that should move to new extents.
+    /// The blocks in a window that should be moved to new extents.
     Untidy { ino: Ino, window: u32 },
-    /// Like [`Ask::Blocks`], but the answer can have [`Block::Patched`].
+    /// Like [`Ask::Blocks`], but the answer can include [`Block::Patched`].
     PatchedBlocks { ino: Ino, first: u32, count: u32 },
 }
 
@@ -177,7 +176,7 @@ pub(crate) enum StoreAnswer {
     Sought(Option<u32>),
     /// The search has to continue at this block.
     NotBefore(u32),
-    /// First block and number of blocks of each new extent.
+    /// The first block and block count of each new extent.
     Untidy(Vec<(u32, u32)>),
 }
 
@@ -185,13 +184,13 @@ pub(crate) enum StoreAnswer {
 pub(crate) enum Block {
     /// At most [`BLOCK_BYTES`](crate::model::limits::BLOCK_BYTES). The rest of the block is zeros.
     Here(Bytes),
-    /// The block with this number in an extent.
+    /// The block at this index in an extent.
     In(ExtentId, u32),
     Patched(Patched),
 }
 
 impl Block {
-    /// The extent from which the block has bytes, and its number there.
+    /// The extent that the block's bytes come from, and its index there.
     pub(crate) fn place(&self) -> Option<(ExtentId, u32)> {
         match *self {
             Block::Here(_) => None,
@@ -200,7 +199,7 @@ impl Block {
     }
 }
 
-/// An inode with everything except for its entries and data.
+/// An inode with everything except its entries and data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FoundInode {
     pub(crate) inode: Inode,
@@ -217,10 +216,10 @@ pub(crate) enum Refusal {
         /// Address of the primary, if known.
         hint: Option<String>,
     },
-    /// No primary serves at this moment, or too many commands wait.
+    /// There is no active primary right now, or too many commands are queued.
     #[error("the store has no active primary, or is overloaded")]
     Unavailable,
-    /// The primary changed meanwhile. The commands may or may not have been executed.
+    /// The primary changed during the request. The commands may or may not have been executed.
     #[error("the primary changed during the request")]
     Unknown,
     /// The store denied a command.
@@ -231,24 +230,24 @@ pub(crate) enum Refusal {
     TooLarge,
 }
 
-/// The state of a member of the store.
+/// A store member's status.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoreStatus {
     pub(crate) member: u64,
-    /// Whether it is the primary and serves.
+    /// Whether it is the active primary.
     pub(crate) is_primary: bool,
     /// Whether it can execute or follow commands.
     pub(crate) is_serving: bool,
     /// Space that the file system uses.
     pub(crate) used: Used,
     pub(crate) members: u64,
-    /// Cluster of the lock service that the mounts use.
+    /// The id of the lock cluster that the mounts use.
     pub(crate) locks: u128,
-    /// Extents that the member should have and has not copied yet. `None` if it does not know.
+    /// Number of extents that the member should have but has not copied yet, or `None` if it does not know.
     pub(crate) missing_extents: Option<u64>,
     /// Free space for extents in bytes.
     pub(crate) free_bytes: u64,
-    /// The mounts that it knows.
+    /// The mounts that it knows about.
     pub(crate) mounts: Vec<MountStatus>,
 }
 
@@ -257,7 +256,7 @@ pub(crate) struct StoreStatus {
 pub(crate) struct MountStatus {
     /// Its session with the lock service.
     pub(crate) session: u64,
-    /// Where it is.
+    /// Its location.
     pub(crate) place: Place,
 }
 

@@ -1,4 +1,4 @@
-//! Attributes and extended attributes of inodes.
+//! Inode attributes and extended attributes.
 
 use bytes::Bytes;
 use lock_client::Mode;
@@ -15,7 +15,7 @@ use crate::model::limits::{ATTRIBUTE_MAX_BYTES, ATTRIBUTES_MAX_BYTES, NAME_MAX_B
 
 const PERMISSIONS: u32 = 0o7777;
 
-/// A time to set.
+/// A new value for a timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NewTime {
     Now,
@@ -42,10 +42,10 @@ impl NewTime {
 }
 
 impl NewAttributes {
-    /// Copies the attributes that are set into an inode. Its `changed` must already be the time of this operation.
+    /// Applies the attributes that are set to an inode, whose `changed` must already be this operation's time.
     fn apply_to(self, inode: &mut Inode, caller: Caller) {
         let now = inode.changed;
-        // A new size or owner can remove the set-group-id bit. That depends on the old group, so it comes first.
+        // Changing the size or owner can clear the set-group-id bit. That depends on the old group, so do it first.
         if self.size.is_some() || self.uid.is_some() || self.gid.is_some() {
             inode.mode = caller.mode_after_change(inode);
         }
@@ -77,7 +77,7 @@ pub(crate) enum Exists {
 }
 
 impl Session {
-    /// The present state of an inode.
+    /// An inode's current state.
     pub(crate) async fn inode(&self, ino: Ino) -> Result<Inode, Errno> {
         let held = self.hold(ino, Mode::Shared).await?;
         let inode = held.inode();
@@ -85,7 +85,7 @@ impl Session {
         Ok(inode)
     }
 
-    /// Returns the state of an inode for the kernel, and how long the kernel may keep it.
+    /// Returns an inode's state for the kernel, and how long the kernel may cache it.
     pub(crate) async fn lend(&self, ino: Ino, reference: Reference) -> Result<Attributes, Errno> {
         self.pages.dropped(ino).await;
         let held = self.hold(ino, Mode::Shared).await?;
@@ -96,7 +96,7 @@ impl Session {
         Ok(Attributes { ino, inode, filled_bytes, valid_for: self.kernel.lend(ino) })
     }
 
-    /// Changes attributes. Returns the new state.
+    /// Changes attributes, and returns the new state.
     pub(crate) async fn set_attributes(&self, ino: Ino, new: NewAttributes, caller: Caller) -> Result<Inode, Errno> {
         self.log.room().await?;
         let held = self.hold(ino, Mode::Exclusive).await?;
@@ -113,7 +113,7 @@ impl Session {
         let mut edit = Edit::new(self, [&held]);
         if let Some(size) = new.size {
             held.cache().on_resize(size);
-            // The data behind the new end must read as zeros if the file grows again.
+            // Data beyond the new end must read as zeros if the file grows again.
             let is_truncation = size < held.cache().inode.size;
             if is_truncation {
                 edit.clear(&held, size, u64::MAX);
@@ -140,8 +140,8 @@ impl Session {
         Ok(names)
     }
 
-    /// Sets an extended attribute, or removes it if there is no value.
-    /// `exists` says whether the attribute must exist before. The errors are those of setxattr(2).
+    /// Sets an extended attribute, or removes it if there is no value. `exists` says whether the attribute must already
+    /// exist. The errors are those of setxattr(2).
     pub(crate) async fn set_attribute(
         &self,
         ino: Ino,
@@ -156,10 +156,10 @@ impl Session {
             return Err(Errno::TOOBIG);
         }
 
-        // The mount's log holds the changes that the store does not have yet. The edit below adds to that log and
-        // cannot wait, so the wait for room comes first.
+        // The mount's log holds the changes that the store does not have yet. The edit below appends to that log and
+        // cannot wait, so wait for room first.
         self.log.room().await?;
-        // A removal frees space, so it must work on a full store.
+        // Removing an attribute frees space, so it must work even if the store is full.
         if value.is_some() {
             self.check_space()?;
         }
@@ -186,7 +186,7 @@ impl Session {
         held.check()?;
         let mut edit = Edit::new(self, [&held]);
         edit.set_attribute(&held, name, value);
-        // An empty update advances the inode's time of change.
+        // An empty update advances the inode's change time.
         edit.update(&held, |_| {});
         edit.finish();
         Ok(())

@@ -1,33 +1,34 @@
-//! Fits the size of a mount's log, and so that of its requests, to the measured rate of its link. This has no I/O.
+//! Adapts the size of a mount's log, and therefore of its requests, to the measured speed of its link. It does no I/O.
 //!
-//! Another mount that needs one file waits for all earlier records. So the log takes only what the link carries in
-//! [`DRAIN_TIME`]. A slow store or an outage does not reduce the limit, because smaller requests would not be faster.
+//! Another mount that needs a single file has to wait for all earlier records, so the log accepts only as much as the
+//! link can carry in [`DRAIN_TIME`]. A slow store or an outage does not lower the limit, because smaller requests would
+//! be no faster.
 
 use std::time::{Duration, Instant};
 
 use crate::model::limits::PENDING_MAX_BYTES;
 
-/// Time in which the link should carry the whole log.
+/// Target time for the link to carry the whole log.
 const DRAIN_TIME: Duration = Duration::from_secs(2);
-/// Least limit in bytes: what a link of 256 kbit/s carries in that time.
+/// Minimum limit in bytes: what a 256 kbit/s link carries in that time.
 const MIN_BYTES: usize = 64 << 10;
 /// Limit before the first measurement, in bytes.
 const FIRST_BYTES: usize = 256 << 10;
-/// A limit exceeds the measured bytes at most by this factor, because a shaped link lets a short burst pass at once.
+/// The limit is at most this multiple of the measured bytes, because a shaped link lets short bursts through at once.
 const GROWTH: usize = 4;
 
 #[derive(Debug)]
 pub(super) struct Backlog {
-    /// Size of the log from which changes wait.
+    /// Log size at which new changes have to wait.
     pub(super) limit_bytes: usize,
     sample: Option<Sample>,
 }
 
-/// A running measurement.
+/// A measurement in progress.
 #[derive(Debug)]
 struct Sample {
     began: Instant,
-    /// Size of the log at that time.
+    /// Size of the log when the measurement started.
     log_bytes: usize,
     confirmed_bytes: usize,
 }
@@ -37,12 +38,13 @@ impl Backlog {
         Backlog { limit_bytes: FIRST_BYTES, sample: None }
     }
 
-    /// The mount begins or continues to write a log of this size.
+    /// Called when the mount starts or continues writing a log of this size.
     pub(super) fn on_writing(&mut self, now: Instant, log_bytes: usize) {
         self.sample.get_or_insert(Sample { began: now, log_bytes, confirmed_bytes: 0 });
     }
 
-    /// The store has confirmed this many bytes. `idle_for` is the time since the link was last seen to be slow.
+    /// Called when the store has confirmed this many bytes. `idle_for` is the time since the link was last seen to be
+    /// slow.
     pub(super) fn on_confirmed(&mut self, now: Instant, bytes: usize, idle_for: Duration) {
         let Some(sample) = &mut self.sample else { return };
         sample.confirmed_bytes += bytes;

@@ -1,8 +1,7 @@
 //! What a mount knows about an inode while its session holds the inode's lock.
 //!
-//! The cache belongs to one grant of the lock. It is not used after the grant, because another
-//! mount may change the inode then. The cache may contain changes that are only in the log. It is
-//! dropped only if the store has them.
+//! A cache belongs to one grant of the lock, and is not used once the grant ends, because another mount may then change
+//! the inode. It may contain changes that exist only in the log, so it is only dropped once the store has them.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -19,15 +18,15 @@ use crate::model::patches::{Patches, overwrite};
 use crate::model::ranges::Ranges;
 use crate::model::service::FoundInode;
 
-/// Largest number of inodes that are loaded ahead.
+/// Maximum number of inodes to prefetch.
 const AHEAD_MAX: usize = 128;
-/// Entries that a program may skip while it reads the inodes of a directory in order.
+/// How many entries an application may skip and still count as reading a directory's inodes in order.
 const GAP_MAX: usize = 8;
 
 /// The cached state of an inode.
 #[derive(Debug)]
 pub(crate) struct Cache {
-    /// Fencing token of the grant.
+    /// The grant's fencing token.
     pub(crate) token: Token,
     pub(crate) inode: Inode,
     pub(crate) attributes: BTreeMap<Name, Bytes>,
@@ -40,50 +39,50 @@ pub(crate) struct Cache {
 /// The cached entries of a directory.
 #[derive(Debug, Default)]
 pub(crate) struct Entries {
-    /// All entries are known.
+    /// Whether all entries are known.
     pub(crate) is_complete: bool,
-    /// The last name that was loaded in the order of names. Loading continues after it.
+    /// The last name loaded, in name order. Loading resumes after it.
     pub(crate) loaded_upto: Name,
     /// `None` for names that do not exist.
     by_name: BTreeMap<Name, Option<Entry>>,
-    /// The names in the order of the listing.
+    /// The names in listing order.
     by_place: BTreeMap<u64, Name>,
     missed: Missed,
 }
 
-/// The last entry whose inode was needed, but not cached.
+/// The last entry whose inode was needed but not cached.
 #[derive(Debug, Default)]
 struct Missed {
     name: Name,
     place: u64,
-    /// Number of such entries in order, up to this one.
+    /// Number of sequential misses, up to and including this one.
     in_order: u32,
-    /// Their order is that of the listing, not that of the names.
+    /// Whether those misses follow listing order rather than name order.
     follows_places: bool,
 }
 
-/// Patches after which a mount replaces the whole block. The store decodes all patches of a block for each
-/// further one, and executes no other command meanwhile.
+/// Number of patches after which a mount replaces the whole block. The store decodes all of a block's patches for each
+/// new one, and executes no other commands in the meantime.
 const PATCHES_MAX: usize = 64;
 
 /// The cached data of a file.
 #[derive(Debug, Default)]
 pub(crate) struct Blocks {
-    /// Offset in the file. From there on, the store has no data that is not cached.
+    /// The file offset beyond which the store has no data that is not cached.
     unknown_below: u64,
-    /// Cached blocks. If a block is short, its rest is zeros.
+    /// Cached blocks. A short block is implicitly padded with zeros.
     known: BTreeMap<u32, Known>,
-    /// Ranges of blocks that are zeros unless they are in `known`. The key is the first block of a
-    /// range, the value is the block after its last one. The ranges do not touch each other.
+    /// Ranges of blocks that are zeros unless they are in `known`, as a map from the first block to the end
+    /// (exclusive). The ranges do not touch each other.
     zeros: BTreeMap<u32, u32>,
-    /// Small writes to blocks that are not known. They are applied when the block is loaded.
+    /// Small writes to blocks that are not cached, to be applied when the block is loaded.
     patches: BTreeMap<u32, Patches>,
-    /// Number of times that all blocks were dropped. If it changes while a request to the store is
-    /// open, the answer may be older than the dropped blocks.
+    /// How many times all blocks have been dropped. If this changes while a request to the store is in flight, the
+    /// response may be older than the dropped blocks.
     pub(crate) forgotten: u64,
-    /// Number of blocks for the next load of a program that reads in order.
+    /// Number of blocks to load next for an application that is reading sequentially.
     pub(super) ahead: u32,
-    /// The last cleaning could not drop the blocks.
+    /// Whether the last cache cleanup failed to drop the blocks.
     pub(super) are_overdue: bool,
 }
 
@@ -91,18 +90,19 @@ pub(crate) struct Blocks {
 #[derive(Clone, Debug, Default)]
 struct Known {
     bytes: Bytes,
-    /// The store may have it in an extent. Without patches, it can then only be replaced as a whole.
+    /// Whether the store may have it in an extent. If so, it can only be replaced as a whole, unless patches are
+    /// enabled.
     is_in_extent: bool,
-    /// Small writes to it under this grant.
+    /// Number of small writes to it under this grant.
     writes: usize,
 }
 
 /// How a write has changed a block.
 #[derive(Debug)]
 pub(crate) enum Written {
-    /// The store has to overwrite a part of the block.
+    /// The store has to overwrite part of the block.
     Part,
-    /// The store has to replace the block by these bytes.
+    /// The store has to replace the block with these bytes.
     Whole(Bytes),
 }
 
@@ -116,7 +116,7 @@ impl Cache {
         Cache { token, inode, attributes, ranges, entries, blocks, filled: Filled::All }
     }
 
-    /// The state of an inode that the store has returned, and the number of its blocks if that is known.
+    /// The state of an inode loaded from the store, with its block count if that is known.
     pub(crate) fn loaded(token: Token, found: FoundInode, block_count: Option<u32>) -> Self {
         let FoundInode { inode, attributes, ranges } = found;
         let blocks = Blocks { unknown_below: inode.size, ..Blocks::default() };
@@ -129,7 +129,8 @@ impl Cache {
         Cache { token, inode, attributes, ranges, entries: Entries::default(), blocks, filled }
     }
 
-    /// Joins blocks for a new extent. `None` if one is not cached, is a hole, or is not completely in the file.
+    /// Concatenates blocks for a new extent. Returns `None` if any is not cached, is a hole, or extends past the file's
+    /// end.
     pub(super) fn to_extent(&self, first: u32, count: u32) -> Option<(u32, Bytes)> {
         let mut data = Vec::with_capacity(count as usize * BLOCK_BYTES);
         for (index, block) in (1..).zip(first..first + count) {
@@ -139,7 +140,7 @@ impl Cache {
         (start_of(first + count) <= self.inode.size).then(|| (first, data.into()))
     }
 
-    /// Drops all cached blocks. The store must have them.
+    /// Drops all cached blocks. The store must already have them.
     pub(crate) fn forget_blocks(&mut self) {
         let forgotten = self.blocks.forgotten + 1;
         self.blocks = Blocks { unknown_below: self.inode.size, forgotten, ..Blocks::default() };
@@ -147,7 +148,7 @@ impl Cache {
 }
 
 impl Entries {
-    /// The entry of this name. `None` if it is not known whether there is one.
+    /// The entry for this name, or `None` if we do not know whether there is one.
     pub(crate) fn get(&self, name: &Name) -> Option<Option<Entry>> {
         match self.by_name.get(name) {
             Some(known) => Some(*known),
@@ -171,18 +172,17 @@ impl Entries {
         }
     }
 
-    /// Whether a program reads the directory in order and will probably need entries that are not
-    /// cached.
+    /// Whether an application is reading the directory in order, and will probably need entries that are not cached.
     pub(crate) fn needs_more(&self) -> bool {
         self.missed.in_order >= 2 && !self.is_complete
     }
 
-    /// Notes that the inode of this entry is needed, but not cached. Returns the inodes that a program
-    /// will probably need next, if it reads the directory in the order of the names or of the listing.
-    /// Returns none for the first two entries in order.
+    /// Records that this entry's inode is needed but not cached. If an application is reading the directory in name or
+    /// listing order, returns the inodes that it will probably need next. Returns nothing for the first two sequential
+    /// misses.
     pub(crate) fn ahead(&mut self, name: &Name) -> Vec<Ino> {
         let Some(Some(Entry { place, .. })) = self.by_name.get(name).copied() else { return Vec::new() };
-        // A removal misses the same inode twice: for the lookup, and for the exclusive lock.
+        // A removal misses on the same inode twice: once for the lookup, and once for the exclusive lock.
         if self.missed.name != name {
             self.note_miss(name, place);
         }
@@ -190,7 +190,7 @@ impl Entries {
             return Vec::new();
         }
 
-        // The number starts at 32, and doubles with each further miss in order.
+        // The count starts at 32, and doubles with each further sequential miss.
         let count = (4 << self.missed.in_order.min(6)).min(AHEAD_MAX);
         if self.missed.follows_places {
             self.after(place).take(count).map(|(_, entry)| entry.ino).collect()
@@ -199,9 +199,9 @@ impl Entries {
         }
     }
 
-    /// Notes a cache miss, and whether it follows the last one in the order of the names or of the listing.
+    /// Records a cache miss, and whether it follows the previous one in name or listing order.
     fn note_miss(&mut self, name: &Name, place: u64) {
-        // The inodes that were loaded ahead cause no miss, so the next miss in order can be that far away.
+        // Prefetched inodes cause no misses, so the next sequential miss can be that far away.
         let distance_max = AHEAD_MAX + GAP_MAX;
         let last = &self.missed;
         let skipped_by_name = self.after_name(&last.name).take(distance_max).position(|(next, _)| next == name);
@@ -210,7 +210,7 @@ impl Entries {
         let is_in_order = skipped_by_name.is_some() || skipped_by_place.is_some();
         let in_order = if is_in_order { last.in_order.saturating_add(1) } else { 1 };
         let follows_places = match (skipped_by_place, skipped_by_name) {
-            // Both orders can match for a few entries. The right one skips fewer entries.
+            // Both orders can match for a few entries. The right one is the one that skips fewer.
             (Some(by_place), Some(by_name)) => by_place <= by_name,
             (Some(_), None) => true,
             (None, _) => false,
@@ -223,11 +223,11 @@ impl Entries {
         later.filter_map(|(name, entry)| Some((name, (*entry)?)))
     }
 
-    /// Adds the next entries from the store, in the order of their names. Names that this mount has
-    /// changed meanwhile keep their new entries.
+    /// Adds the next entries from the store, in name order. Names that this mount has changed in the meantime keep
+    /// their new entries.
     pub(crate) fn add(&mut self, entries: Vec<(Name, Entry)>, is_last: bool) {
         if self.is_complete {
-            // Another operation has already loaded all entries. This answer may be older than later changes.
+            // Another operation has already loaded all entries, and this response may predate later changes.
             return;
         }
         if let Some((name, _)) = entries.last() {
@@ -244,7 +244,7 @@ impl Entries {
         }
     }
 
-    /// The entries after a place, in the order of the listing.
+    /// The entries after a position, in listing order.
     pub(crate) fn after(&self, place: u64) -> impl Iterator<Item = (&Name, Entry)> {
         let names = self.by_place.range(place.saturating_add(1)..).map(|(_, name)| name);
         names.filter_map(|name| Some((name, (*self.by_name.get(name)?)?)))
@@ -252,7 +252,7 @@ impl Entries {
 }
 
 impl Blocks {
-    /// A block. `None` if it must be read from the store.
+    /// Returns a block, or `None` if it must be read from the store.
     pub(crate) fn get(&self, block: u32) -> Option<Bytes> {
         match self.known.get(&block) {
             Some(known) => Some(known.bytes.clone()),
@@ -260,8 +260,8 @@ impl Blocks {
         }
     }
 
-    /// Adds blocks from the store. Blocks of the range that the store did not return are zeros. Known
-    /// blocks stay as they are, because their changes may not be in the store yet.
+    /// Adds blocks from the store. Blocks in the range that the store did not return are zeros. Cached blocks are left
+    /// alone, because their changes may not have reached the store yet.
     pub(crate) fn add(&mut self, first: u32, count: u32, blocks: Vec<(u32, Bytes, bool)>) {
         for (block, bytes, is_in_extent) in blocks {
             if self.get(block).is_none() {
@@ -277,26 +277,26 @@ impl Blocks {
         self.add_zeros(first, end);
     }
 
-    /// Whether a block must be loaded before a part of it is overwritten.
+    /// Whether a block must be loaded before part of it is overwritten.
     pub(crate) fn must_load(&self, block: u32, has_patches: bool) -> bool {
         !has_patches || self.patches.get(&block).is_some_and(|patches| patches.count() >= PATCHES_MAX)
     }
 
-    /// Overwrites a block from `offset` on, and returns what the store has to do. Before a partial write, the caller
-    /// loads the block if [`Blocks::must_load`] says so. So only a store with patches gets a partial write to a block
-    /// that is not cached.
+    /// Overwrites a block starting at `offset`, and returns what the store has to do. Before a partial write, the
+    /// caller must load the block if [`Blocks::must_load`] says so, which means that a partial write to an uncached
+    /// block only happens if the store supports patches.
     ///
-    /// `has_patches` says whether the store can keep a *patch*: a small write on top of a block in an extent.
+    /// `has_patches` says whether the store supports patches, which are small writes on top of a block in an extent.
     pub(crate) fn write(&mut self, block: u32, offset: usize, data: &[u8], has_patches: bool) -> Written {
         let is_whole = data.len() == BLOCK_BYTES;
-        // If the rest of the block is not cached, the write is kept and applied when the block is loaded.
+        // If the rest of the block is not cached, keep the write and apply it when the block is loaded.
         if !is_whole && self.get(block).is_none() {
             self.patches.entry(block).or_default().add(offset, data);
             return Written::Part;
         }
 
-        // Patches wait only for a block that is not cached. A write to such a block gets here only if it covers the
-        // whole block, so the patches are obsolete.
+        // Only uncached blocks have pending patches. A write to such a block only gets here if it covers the whole
+        // block, so the patches are obsolete.
         self.patches.remove(&block);
         let cached = self.known.remove(&block);
         let before = if is_whole { Known::default() } else { cached.unwrap_or_default() };
@@ -304,15 +304,15 @@ impl Blocks {
         overwrite(&mut whole, offset, data);
         let bytes = Bytes::from(whole);
 
-        // An extent is an immutable sequence of blocks outside the store's database. So its block either gets a patch,
-        // or leaves the extent and is replaced as a whole. The store can overwrite a part of any other block.
+        // An extent is an immutable sequence of blocks outside the store's database, so a block in one either gets a
+        // patch, or leaves the extent and is replaced as a whole. The store can overwrite part of any other block.
         let is_patch = before.is_in_extent && has_patches && before.writes < PATCHES_MAX;
         let leaves_extent = before.is_in_extent && !is_patch;
         self.known.insert(block, Known { bytes: bytes.clone(), is_in_extent: is_patch, writes: before.writes + 1 });
         if is_whole || leaves_extent { Written::Whole(bytes) } else { Written::Part }
     }
 
-    /// Replaces blocks by those of a new extent.
+    /// Replaces blocks with those of a new extent.
     pub(crate) fn set_extent(&mut self, first: u32, data: &Bytes) {
         for (block, start) in (first..).zip((0..data.len()).step_by(BLOCK_BYTES)) {
             self.patches.remove(&block);
@@ -321,8 +321,8 @@ impl Blocks {
         }
     }
 
-    /// The cached data directly before an offset that the store has in its database, and that a new extent can take
-    /// along: the beginning of the offset's block, and at most `count` full blocks before it.
+    /// Returns the cached data just before `offset` that the store has in its database, and that a new extent can
+    /// absorb: the start of the block containing `offset`, and up to `count` full blocks before it.
     pub(super) fn before(&self, offset: u64, count: u32) -> Vec<u8> {
         let block = block_of(offset);
         let length = offset as usize % BLOCK_BYTES;
@@ -338,8 +338,8 @@ impl Blocks {
         data
     }
 
-    /// Returns the full blocks of a range that the store has in memory. Consecutive blocks are joined.
-    /// Each result has the number of its first block.
+    /// Returns the full blocks in a range that the store has in memory, merged into runs of consecutive blocks. Each
+    /// run comes with the number of its first block.
     pub(crate) fn to_move(&self, first: u32, count: u32) -> Vec<(u32, Bytes)> {
         let mut runs: Vec<(u32, Vec<u8>)> = Vec::new();
         for (block, known) in self.known.range(first..first + count) {
@@ -355,11 +355,9 @@ impl Blocks {
         runs.into_iter().map(|(start, data)| (start, data.into())).collect()
     }
 
-    /// Replaces the bytes from `from` up to `to` by zeros. The blocks that contain these two offsets
-    /// must be known.
+    /// Zeroes the bytes from `from` up to `to`. The blocks that contain these two offsets must be cached.
     ///
-    /// Returns the blocks that were in an extent and are cleared only partly. The store has to replace
-    /// them.
+    /// Returns the blocks that were in an extent and are only partly cleared, which the store has to replace.
     pub(crate) fn clear(&mut self, from: u64, to: u64) -> Vec<(u32, Bytes)> {
         if to >= self.unknown_below {
             self.unknown_below = self.unknown_below.min(from);
@@ -385,7 +383,7 @@ impl Blocks {
         self.zeros.range(..=block).next_back().is_some_and(|(_, end)| block < *end)
     }
 
-    /// Notes that the blocks from `first` up to `end` are zeros, except for those in `known`.
+    /// Records that the blocks from `first` up to `end` are zeros, except for those in `known`.
     fn add_zeros(&mut self, mut first: u32, mut end: u32) {
         if first >= end {
             return;

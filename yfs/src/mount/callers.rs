@@ -1,8 +1,8 @@
-//! Ends the wait of a request for the sake of the process that has made it.
+//! Stops a request from waiting when the process that made it needs to exit.
 //!
-//! The kernel does not let a process die while a mount has its request. It reports only the first signal, and does
-//! not say whether that signal is fatal. Programs do not expect `EINTR` from a file. So the mount looks at the
-//! process while its request waits.
+//! The kernel does not let a process die while a mount is handling its request. It only reports the first signal,
+//! without saying whether it is fatal, and applications do not expect `EINTR` from a file. The mount therefore polls
+//! the process while its request is waiting.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -15,13 +15,13 @@ use tokio::time::sleep;
 use super::keeper::Mount;
 use crate::model::limits::OPERATION_TIMEOUT;
 
-/// Stands for the caller of a request that must continue when its process ends.
+/// The caller id for a request that must continue even if its process exits.
 pub(super) const KERNEL: u32 = 0;
-/// Pause between two looks at a process.
+/// Interval between checks of a process.
 const LOOK: Duration = Duration::from_secs(1);
-/// `PF_EXITING` of Linux: the process closes its files before it ends.
+/// Linux's `PF_EXITING`: the process is closing its files before it exits.
 const EXITING: u64 = 4;
-/// The signals that end no process by default.
+/// The signals that do not terminate a process by default.
 const HARMLESS: [i32; 8] = [
     libc::SIGCHLD,
     libc::SIGCONT,
@@ -34,8 +34,8 @@ const HARMLESS: [i32; 8] = [
 ];
 
 impl Mount {
-    /// Resolves with an error when the thread with this id is killed. Also resolves when `umount` has waited for
-    /// [`OPERATION_TIMEOUT`], so that an outage grace does not delay a shutdown.
+    /// Resolves with an error when the thread with this id is killed. Also resolves once `umount` has waited for
+    /// [`OPERATION_TIMEOUT`], so that a grace period does not delay a shutdown.
     pub(super) async fn caller_gives_up(&self, thread: u32) -> Errno {
         let began = Instant::now();
         if thread == KERNEL {
@@ -43,7 +43,7 @@ impl Mount {
         }
         loop {
             sleep(LOOK).await;
-            // The reads wait while the process is in `execve`.
+            // These reads block while the process is in `execve`.
             let found = spawn_blocking(move || look_at(thread)).await.ok().flatten();
             match found.as_ref().map(|(name, is_ending)| (name.as_str(), is_ending)) {
                 Some((_, true)) => return Errno::INTR,
@@ -56,13 +56,13 @@ impl Mount {
     }
 }
 
-/// Whether a thread belongs to a process. `false` for the id 0, which the kernel sends for a caller outside the PID
-/// namespace of the mount.
+/// Whether a thread belongs to a process. Returns `false` for id 0, which the kernel sends for callers outside the
+/// mount's PID namespace.
 pub(super) fn is_thread_of(thread: u32, process: u32) -> bool {
     Path::new(&format!("/proc/{process}/task/{thread}")).exists()
 }
 
-/// The name of a thread's program, and whether the thread exits or has a fatal signal pending.
+/// Returns a thread's command name, and whether it is exiting or has a fatal signal pending.
 fn look_at(thread: u32) -> Option<(String, bool)> {
     let stat = Stat::read(thread)?;
     let status = Status::read(thread).ok()?;

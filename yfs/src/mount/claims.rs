@@ -1,23 +1,24 @@
-//! Keeps a database that coordinates through shared memory on one mount at a time.
+//! Confines a database that coordinates through shared memory to one mount at a time.
 //!
-//! SQLite in WAL mode, LMDB, Berkeley DB and TDB map a *coordination file* into all their processes, and expect each of
-//! them to see a change at once. Mappings are not that coherent between mounts, so processes on two mounts would
+//! SQLite in WAL mode, LMDB, Berkeley DB and TDB map a *coordination file* into all their processes, and expect every
+//! process to see changes immediately. Mappings are not that coherent between mounts, so processes on two mounts would
 //! overwrite each other's commits.
 //!
 //! - **K6.** While a mount has a coordination file open for writing, no other mount can open it for writing or lock it
-//!   with `fcntl`. If another mount has done so after an outage, the old handles of that file and of its database fail
+//!   with `fcntl`. If another mount has done so after an outage, the old handles for that file and its database fail
 //!   until they are closed.
 //!
-//! Each writable handle of a coordination file has a *claim*, which is an entry among the file locks: see `ranges.rs`.
-//! So it ends with its handle or its mount, and the next session takes it back like any lock (Y14). A mapping keeps its
-//! handle open. A claim belongs to the inode, so it also covers later names of the file.
+//! Each writable handle for a coordination file has a *claim*, which is stored among the file locks; see `ranges.rs`. A
+//! claim therefore ends with its handle or its mount, and the next session reclaims it like any lock (Y14). A mapping
+//! keeps its handle open. Since a claim belongs to the inode, it also covers any names that the file gets later.
 //!
-//! A handle that only reads needs no claim, so a backup neither fails nor locks the application out. SQLite and LMDB
-//! lock the file before they map it, so they cannot use such a handle on another mount.
+//! A read-only handle needs no claim, so a backup neither fails nor locks the application out. SQLite and LMDB lock the
+//! file before they map it, so they cannot use such a handle on another mount.
 //!
-//! FUSE does not report `mmap`, and a rejected page fault kills the process, so the mount goes by the file's name and
-//! rejects the `open`. A TDB database is its own coordination file and can have any name, while other formats also use
-//! the extension `.tdb`. So the mount goes by its header, and rejects the lock that TDB takes when it opens the file.
+//! FUSE does not report `mmap`, and a rejected page fault kills the process, so the mount recognizes the file by name
+//! and rejects the `open`. A TDB database is its own coordination file and can have any name, while other formats also
+//! use the `.tdb` extension. The mount therefore recognizes it by its header, and rejects the lock that TDB takes when
+//! it opens the file.
 
 use std::time::{Duration, Instant};
 
@@ -34,31 +35,31 @@ use super::session::{Session, can_write};
 use crate::model::inode::{Ino, Inode, Name};
 use crate::model::ranges::RangeLock;
 
-/// Longest wait for the end of another mount's claim. The kernel reports the end of a handle only after `close` has
-/// returned, so a claim can outlast its process for a moment.
+/// How long to wait for another mount's claim to end. The kernel only releases a handle after `close` has returned, so
+/// a claim can briefly outlive its process.
 const CLOSING_MAX: Duration = Duration::from_secs(1);
-/// Pause between two attempts in this time.
+/// Delay between attempts during that wait.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// End of the name of SQLite's coordination file. The rest is the name of the database, which SQLite creates first.
-/// Without that database, it is an ordinary file.
+/// Suffix of SQLite's coordination file. The rest of the name is that of the database, which SQLite creates first. If
+/// there is no such database, it is an ordinary file.
 const SQLITE_SUFFIX: &[u8] = b"-shm";
 /// LMDB's coordination file and database, if they have their own directory.
 const LMDB_LOCK: &[u8] = b"lock.mdb";
 const LMDB_DATA: &[u8] = b"data.mdb";
 /// Like [`SQLITE_SUFFIX`], for LMDB with `MDB_NOSUBDIR`. Ordinary lock files have such names too, and must work across
-/// mounts. So such a file is claimed only when it is mapped, which the mount cannot tell from `sendfile`. It needs no
-/// database beside it, because LMDB maps it before it creates a new database.
+/// mounts, so the file is only claimed once it is mapped, which the mount cannot distinguish from `sendfile`. There
+/// need not be a database next to it, because LMDB maps it before creating a new database.
 const LMDB_SUFFIX: &[u8] = b"-lock";
-/// Start of the names of Berkeley DB's region files. Three digits follow.
+/// Prefix of Berkeley DB's region files, which is followed by three digits.
 const BERKELEY_PREFIX: &[u8] = b"__db.";
-/// The first bytes of a database of Samba's TDB library.
+/// The magic bytes at the start of a Samba TDB database.
 const TDB_MAGIC: &[u8] = b"TDB file\n\0";
 
 impl Session {
-    /// Opens a file. Fails with `BUSY` if that needs a claim, and another mount uses the file.
+    /// Opens a file. Fails with `BUSY` if that requires a claim and another mount is using the file.
     pub(super) async fn open_file(&self, ino: Ino, can_write: bool) -> Result<HandleId, Errno> {
-        // The kernel looks a name up before each `open`, so the last known name is the one in use.
+        // The kernel looks up the name before each `open`, so the last known name is the one being used.
         let entry = self.losses.paths.lock().entry(ino).map(|(dir, name)| (dir, name.clone()));
         let is_coordination_file = match entry {
             Some((dir, name)) if can_write => self.is_coordination_file(dir, &name).await?,
@@ -72,7 +73,7 @@ impl Session {
         self.open_claimed(&self.hold_for_claim(ino).await?)
     }
 
-    /// Creates and opens a file, with these flags of `open`: see [`Session::create_or_find`].
+    /// Creates and opens a file with these `open` flags; see [`Session::create_or_find`].
     pub(super) async fn open_new(
         &self,
         dir: Ino,
@@ -86,14 +87,14 @@ impl Session {
         Ok((held.ino(), held.inode(), handle))
     }
 
-    /// Whether a writable handle with this name needs a claim from the start. The caller must hold no inode.
+    /// Whether a writable handle with this name needs a claim from the start. The caller must not hold any inodes.
     pub(super) async fn is_coordination_file(&self, dir: Ino, name: &Name) -> Result<bool, Errno> {
         if name == LMDB_LOCK || is_berkeley_region(name) {
             return Ok(true);
         }
         let Some(database) = name.strip_suffix(SQLITE_SUFFIX) else { return Ok(false) };
         let held = match self.hold_directory(dir, Mode::Shared).await {
-            // An open file can outlast its directory, and be opened again through `/proc`.
+            // An open file can outlive its directory, and be reopened through `/proc`.
             Err(Errno::STALE) => return Ok(false),
             held => held?,
         };
@@ -102,7 +103,7 @@ impl Session {
         Ok(entry.is_some_and(|entry| FileType::from_raw_mode(entry.kind) == FileType::RegularFile))
     }
 
-    /// Opens a file for writing, with a claim. It must be held exclusively, and have no locks of other mounts.
+    /// Opens a file for writing, with a claim. The file must be held exclusively, and have no locks from other mounts.
     fn open_claimed(&self, held: &Held) -> Result<HandleId, Errno> {
         let handle = self.open(held, true)?;
         if let Err(error) = self.add_claim(held, handle) {
@@ -113,10 +114,10 @@ impl Session {
         Ok(handle)
     }
 
-    /// The kernel reads pages through a handle. Claims the file if its name has [`LMDB_SUFFIX`].
+    /// Called when the kernel reads pages through a handle. Claims the file if its name ends in [`LMDB_SUFFIX`].
     ///
-    /// A failure kills the process with SIGBUS. But LMDB's first process maps the file under an exclusive lock, so
-    /// those on other mounts already fail when they open or lock it.
+    /// A failure here kills the process with SIGBUS. However, LMDB's first process maps the file under an exclusive
+    /// lock, so processes on other mounts fail earlier, when they open or lock it.
     pub(super) async fn claim_if_mapped(&self, ino: Ino, handle: HandleId) -> Result<(), Errno> {
         let has_suffix = self.losses.paths.lock().entry(ino).is_some_and(|(_, name)| name.ends_with(LMDB_SUFFIX));
         if !has_suffix || !self.handles.can_write(handle) || self.lock_owners.lock().has_claim(ino, handle) {
@@ -125,14 +126,14 @@ impl Session {
         self.add_claim(&self.hold_for_claim(ino).await?, handle)
     }
 
-    /// A handle gets a lock of `fcntl` on an exclusively held file. Claims the file if it is a TDB database, or fails
-    /// with `BUSY` if another mount has a lock on it.
+    /// Called when a handle takes an `fcntl` lock on an exclusively held file. If the file is a TDB database, claims
+    /// it, or fails with `BUSY` if another mount has a lock on it.
     pub(super) async fn claim_if_tdb(&self, held: &Held, handle: HandleId) -> Result<(), Errno> {
         if !self.handles.can_write(handle) || self.lock_owners.lock().has_claim(held.ino(), handle) {
             return Ok(());
         }
         let header = match self.read_held(held, 0, TDB_MAGIC.len() as u32, ReadAhead::Off).await {
-            // A damaged block must not prevent a lock. TDB could not read that header either.
+            // A damaged block must not prevent locking. TDB could not read that header either.
             Err(Errno::IO) => return Ok(()),
             header => header?,
         };
@@ -146,10 +147,10 @@ impl Session {
     }
 
     /// Claims a file that has just become a TDB database. Its creator took its lock while the file was still empty, and
-    /// could otherwise lose the open database to another mount. A copy takes no lock, so it gets no claim.
+    /// could otherwise lose the open database to another mount. Copying a database takes no lock, so it gets no claim.
     pub(super) async fn claim_if_new_tdb(&self, ino: Ino, writer: Range, data: &[u8]) {
         let is_creator = data.starts_with(TDB_MAGIC) && self.lock_owners.lock().has_write_lock(ino, writer);
-        // The write has succeeded, so it must not fail or run again. After an error, the next lock claims the file.
+        // The write has succeeded, so it must not fail or be retried. After an error, the next lock claims the file.
         if is_creator && let Ok(held) = self.hold(ino, Mode::Exclusive).await {
             self.claim_if_tdb(&held, writer.handle).await.unwrap_or_default();
         }
@@ -163,17 +164,17 @@ impl Session {
         }
     }
 
-    /// Fails with `BUSY` if an exclusively held file is a region of Berkeley DB that another mount has claimed.
+    /// Fails with `BUSY` if an exclusively held file is a Berkeley DB region that another mount has claimed.
     ///
-    /// Recovery replaces the regions, and stops their other users only through the mapping. So both mounts would
-    /// otherwise commit, each with regions of its own.
+    /// Recovery replaces the regions, and only notifies their other users through the mapping. Without this check, both
+    /// mounts would commit, each with its own regions.
     pub(super) async fn check_region_unclaimed(&self, name: &Name, held: &Held) -> Result<(), Errno> {
         if is_berkeley_region(name) { self.check_unclaimed(held).await } else { Ok(()) }
     }
 
-    /// Lets the handles of a database fail, because a claim on its coordination file has ended.
+    /// Makes a database's handles fail, because a claim on its coordination file has ended.
     ///
-    /// LMDB's writers exclude each other only through the mapping. So a transaction from before the outage could
+    /// LMDB's writers only exclude each other through the mapping, so a transaction from before the outage could
     /// otherwise commit, and overwrite those of the other mount.
     pub(super) fn fail_database(&self, coordination_file: Ino) {
         let paths = self.losses.paths.lock();
@@ -187,7 +188,7 @@ impl Session {
         }
     }
 
-    /// Holds a file exclusively, as soon as no other mount has a claim or a lock of `fcntl` on it.
+    /// Holds a file exclusively, as soon as no other mount has a claim or an `fcntl` lock on it.
     async fn hold_for_claim(&self, ino: Ino) -> Result<Held, Errno> {
         let mut busy_since = None;
         loop {
@@ -205,14 +206,15 @@ impl Session {
         }
     }
 
-    /// Whether no other mount has a claim or a lock of `fcntl` on an exclusively held file.
+    /// Whether no other mount has a claim or an `fcntl` lock on an exclusively held file.
     async fn can_claim(&self, held: &Held) -> Result<bool, Errno> {
         let claim = RangeLock::claim(self.mount, 0);
         let is_free = self.obstacle(held, |ranges| ranges.conflict(&claim).copied()).await?.is_none();
         held.check().map(|()| is_free)
     }
 
-    /// Logs why a request fails, and returns its error. With `EACCES` or `EROFS`, LMDB would read without any locking.
+    /// Logs why a request is rejected, and returns its error. Given `EACCES` or `EROFS`, LMDB would read without
+    /// locking.
     fn reject(&self, ino: Ino) -> Errno {
         let path = self.losses.paths.lock().of(ino);
         tracing::error!(
@@ -223,7 +225,7 @@ impl Session {
     }
 }
 
-/// Whether a file has a claim. Each further writable handle then needs one too, whatever its name.
+/// Whether a file has a claim. If so, every further writable handle needs one too, whatever its name.
 pub(super) fn is_claimed(held: &Held) -> bool {
     held.cache().ranges.0.iter().any(RangeLock::is_claim)
 }
@@ -232,7 +234,7 @@ fn is_berkeley_region(name: &[u8]) -> bool {
     name.strip_prefix(BERKELEY_PREFIX).is_some_and(|number| number.len() == 3 && number.iter().all(u8::is_ascii_digit))
 }
 
-/// The name of the database that belongs to a coordination file in the same directory.
+/// The name of the database that a coordination file belongs to, in the same directory.
 fn database_name(name: &[u8]) -> Option<&[u8]> {
     if name == LMDB_LOCK {
         return Some(LMDB_DATA);

@@ -1,8 +1,8 @@
 //! Truncates large files and punches large holes in steps.
 //!
-//! The store executes no other command while it removes the blocks of a record. So one record clears the
-//! data of at most [`STEP_BYTES`] of a file. The steps go from the end to the start, so a crash during a
-//! truncation leaves a beginning of the file.
+//! The store executes no other commands while it removes a record's blocks, so each record clears at most
+//! [`STEP_BYTES`] of a file. The steps run from the end to the start, so a crash during a truncation leaves a prefix of
+//! the file.
 
 use rustix::io::Errno;
 
@@ -12,40 +12,40 @@ use super::session::Session;
 use crate::model::blocks::{block_of, start_of};
 use crate::model::service::{Ask, StoreAnswer};
 
-/// Length of a step: usually about a thousand extents.
+/// Size of one step, which is usually about a thousand extents.
 const STEP_BYTES: u64 = 1 << 30;
 
 /// The operation that clears a range of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Clearing {
-    /// The range ends at the end of the file, and each step shortens the file.
+    /// The range extends to the end of the file, and each step shortens the file.
     Truncate,
     /// The file keeps its size.
     PunchHole,
 }
 
-/// As the end of a range to clear, this offset includes all later blocks of any file.
+/// A range end that covers all remaining blocks of any file.
 const NO_END: u64 = u64::MAX;
 
 impl Session {
-    /// Clears the whole blocks from `from` up to `to`, except for the step that begins at `from`. The caller clears
+    /// Clears the whole blocks from `from` up to `to`, except for the step that starts at `from`. The caller clears
     /// that step and any partial block in its own record, so a small range needs only one record.
     pub(super) async fn clear_later_steps(&self, held: &Held, from: u64, to: u64, how: Clearing) -> Result<(), Errno> {
         let (end, clear_to) = match how {
             Clearing::Truncate => (to, NO_END),
             Clearing::PunchHole => {
-                // A hole can end inside a block whose other bytes must stay.
+                // A hole can end inside a block whose other bytes must be kept.
                 let rounded_down = start_of(block_of(to));
                 (rounded_down, rounded_down)
             }
         };
         let starts = self.find_step_starts(held, from, end).await?;
 
-        // All steps clear up to the same offset. They run backwards, so each finds data only in its own range.
+        // All steps clear up to the same offset. They run backwards, so each only finds data in its own range.
         for start in starts.into_iter().rev() {
             // The inode's lock may have been lost during the last wait for the store.
             held.check()?;
-            // The cache tracks how much of the file is holes, for stat(2) and lseek(2). A new hole outdates that.
+            // The cache tracks how much of the file is holes, for stat(2) and lseek(2). A new hole invalidates that.
             match how {
                 Clearing::Truncate => held.cache().on_resize(start),
                 Clearing::PunchHole => held.cache().forget_holes(),
@@ -62,18 +62,18 @@ impl Session {
             edit.finish();
 
             // Without this wait, the mount would send many steps in one command. It fails if the session has ended, and
-            // `INTERRUPTED` lets the next session repeat the operation.
+            // `INTERRUPTED` lets the next session retry the operation.
             self.flush_file(held.ino()).await.map_err(|_| INTERRUPTED)?;
         }
         Ok(())
     }
 
-    /// Returns the offsets at which the steps after the first one begin, in ascending order. Each step begins at data,
-    /// so the holes of a sparse file need no steps.
+    /// Returns the start offsets of all steps but the first, in ascending order. Each step starts at data, so the holes
+    /// in a sparse file need no steps.
     async fn find_step_starts(&self, held: &Held, from: u64, end: u64) -> Result<Vec<u64>, Errno> {
         let mut starts = Vec::new();
         let mut next = from.saturating_add(STEP_BYTES);
-        // A store without a database has few blocks, and may not know this question.
+        // A store without a database has few blocks, and may not support this query.
         while next < end && self.copies.has_database() {
             let ask = Ask::Seek { ino: held.ino(), from: block_of(next), wants_data: true };
             let start = match self.fetch_stored(held, ask).await? {

@@ -1,11 +1,11 @@
-//! Reading and writing the data of files.
+//! Reading and writing file data.
 //!
 //! A file consists of blocks. A large write puts whole blocks into a new *extent*, which is an immutable file on the
-//! members or an object in the bucket. A small write travels in its log record to the store's database. `tidying.rs`
-//! moves such data to extents later, one *window* at a time. A window is an aligned part of a file with the size of the
-//! largest extent.
+//! members or an object in the bucket. A small write is carried in its log record to the store's database, and
+//! `tidying.rs` later moves such data to extents, one *window* at a time. A window is an aligned range of a file, as
+//! large as the largest extent.
 //!
-//! An operation can lose its lock while it waits. So it calls [`Held::check`] after its last wait and before its edit.
+//! An operation can lose its lock while it waits, so it calls [`Held::check`] between its last wait and its edit.
 
 use bytes::Bytes;
 use lock_client::Mode;
@@ -22,21 +22,21 @@ use crate::model::blocks::{block_of, start_of};
 use crate::model::inode::Ino;
 use crate::model::limits::{BLOCK_BYTES, BLOCKS_PER_RECORD, EXTENT_MAX_BLOCKS, EXTENT_MIN_BLOCKS, FILE_MAX_BYTES};
 
-/// Size of a window of a file.
+/// Size of a window.
 const WINDOW_BYTES: u64 = EXTENT_MAX_BLOCKS as u64 * BLOCK_BYTES as u64;
 
 /// Where a write begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Start {
     At(u64),
-    /// At the end of the file. The size is read when the lock is held.
+    /// At the end of the file, whose size is read under the lock.
     End,
 }
 
-/// Where a write comes from. This decides which privileges the file loses.
+/// Where a write comes from, which determines the privileges that the file loses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Writer {
-    /// The kernel writes pages of a mapping.
+    /// The kernel, writing back a mapping's pages.
     Mapping,
     /// A caller with `CAP_FSETID`.
     Privileged,
@@ -44,7 +44,7 @@ pub(crate) enum Writer {
 }
 
 impl Session {
-    /// Reads at most `size` bytes. Returns fewer only at the end of the file.
+    /// Reads up to `size` bytes, returning fewer only at the end of the file.
     pub(crate) async fn read(&self, ino: Ino, offset: u64, size: u32) -> Result<Vec<u8>, Errno> {
         self.losses.check_intact(ino)?;
         let held = self.hold_data(ino, Mode::Shared).await?;
@@ -80,7 +80,7 @@ impl Session {
         Ok(data)
     }
 
-    /// Writes all of the data to the cache and to the log. A large write takes several records.
+    /// Writes all of the data to the cache and the log. A large write is split into several records.
     pub(crate) async fn write(&self, ino: Ino, start: Start, data: &Bytes, writer: Writer) -> Result<(), Errno> {
         let (held, offset, end) = self.hold_for_write(ino, start, data.len(), writer).await?;
         if data.is_empty() {
@@ -90,7 +90,7 @@ impl Session {
         held.check()?;
 
         let old_size = held.cache().inode.size;
-        // A write behind the end of the file can leave a hole.
+        // A write beyond the end of the file can leave a hole.
         held.cache().on_data_change(start_of(block_of(offset)));
         let (offset, data) = with_earlier_data(&held, offset, data);
         self.note_overwrite(ino, offset, end, old_size);
@@ -132,13 +132,13 @@ impl Session {
 
         self.move_to_extents(&held, offset, end).await;
         self.count_blocks(pieces.len());
-        // The cleaning cannot drop the cached blocks of a file that is held for a write.
+        // Cache cleanup cannot drop a file's blocks while it is held for a write.
         drop(held);
         self.clean_blocks();
         Ok(())
     }
 
-    /// Loads the blocks that a write from `offset` up to `end` covers only partly, if it needs their other bytes.
+    /// Loads the blocks that a write from `offset` up to `end` only partly covers, if it needs their other bytes.
     async fn load_partial_blocks(&self, held: &Held, offset: u64, end: u64) -> Result<(), Errno> {
         for edge in [offset, end] {
             let block = block_of(edge);
@@ -149,7 +149,7 @@ impl Session {
         Ok(())
     }
 
-    /// Holds a file when the log has room for a write. Also returns where the write begins and ends.
+    /// Holds a file once the log has room for a write. Also returns the write's start and end offsets.
     async fn hold_for_write(
         &self,
         ino: Ino,
@@ -180,14 +180,14 @@ impl Session {
                 return Ok((held, offset, end));
             }
 
-            // A slow bucket must not block other users of the file. The size can change meanwhile, so all steps repeat.
+            // A slow bucket must not block other users of the file. The size can change in the meantime, so start over.
             drop(held);
             self.log.extent_room().await?;
         }
     }
 
-    /// Moves data from the memory of the store to extents. This happens when writes reach a multiple of
-    /// the largest extent's size, so that a file that is written in small steps also goes to the disks.
+    /// Moves data from the store's memory to extents. This happens whenever writes reach a multiple of the maximum
+    /// extent size, so that a file written in small pieces also ends up on disk.
     async fn move_to_extents(&self, held: &Held, offset: u64, end: u64) {
         let filled = end / WINDOW_BYTES * WINDOW_BYTES;
         if filled <= offset || self.log.has_extent_room() != Ok(true) {
@@ -204,13 +204,13 @@ impl Session {
             return;
         }
         let mut runs = held.cache().blocks.to_move(first, EXTENT_MAX_BLOCKS);
-        // The next large write or the tidying takes shorter ones along.
+        // Shorter runs are left for the next large write, or for tidying.
         runs.retain(|(_, data)| data.len() as u64 >= start_of(EXTENT_MIN_BLOCKS) || !self.copies.has_database());
         self.write_extents(held, runs);
     }
 
-    /// Prepares a change of a file's size. If the file becomes shorter, leaves only the last step to the caller,
-    /// and loads the block that is cut.
+    /// Prepares to change a file's size. If the file shrinks, this leaves only the last step to the caller, and loads
+    /// the block that is cut in two.
     pub(super) async fn before_resize(&self, held: &Held, size: u64) -> Result<(), Errno> {
         if size > FILE_MAX_BYTES {
             return Err(Errno::FBIG);
@@ -221,10 +221,10 @@ impl Session {
         if is_cut { self.load_blocks(held, block_of(size), block_of(size), ReadAhead::Off).await } else { Ok(()) }
     }
 
-    /// Reserves or clears a part of a file. Reserving only checks the free space and makes the file
-    /// longer, because the store has no separate space for files.
+    /// Reserves or clears a range of a file. Reserving only checks the free space and extends the file, because the
+    /// store does not set space aside for individual files.
     pub(crate) async fn allocate(&self, ino: Ino, from: u64, length: u64, how: Allocate) -> Result<(), Errno> {
-        // The edit below adds a record to the mount's log and cannot wait, so the wait for room comes first.
+        // The edit below appends a record to the mount's log and cannot wait, so wait for room first.
         self.log.room().await?;
         let held = self.hold(ino, Mode::Exclusive).await?;
         if held.cache().inode.kind() != FileType::RegularFile {
@@ -236,16 +236,16 @@ impl Session {
         let clears_data = how.clears && from < clear_end;
 
         if !how.clears {
-            // `filled_bytes` is the file's size without its known holes. `needed_bytes` is a lower bound, because it
-            // assumes that all data of the file is in the reserved part.
+            // `filled_bytes` is the file's size minus its known holes. `needed_bytes` is a lower bound, because it
+            // assumes that all of the file's data lies in the reserved range.
             let needed_bytes = length.saturating_sub(self.filled_bytes(&held).await?);
             if needed_bytes > self.free_data_bytes() {
                 return Err(Errno::NOSPC);
             }
         }
         if clears_data {
-            // One record for a large part would block the store, so this call clears most of it in steps. The edit
-            // below names the whole part, but finds data only in the first step and in a partial last block.
+            // A single record for a large range would block the store, so clear most of it in steps. The edit below
+            // covers the whole range, but only finds data in the first step and in a partial last block.
             self.clear_later_steps(&held, from, clear_end, Clearing::PunchHole).await?;
             // The blocks at both ends may keep some of their bytes, so the edit needs them.
             self.load_blocks(&held, block_of(from), block_of(from), ReadAhead::Off).await?;
@@ -253,11 +253,11 @@ impl Session {
         }
         held.check()?;
 
-        // The cache tracks how much of the file is holes, for stat(2) and lseek(2). Clearing outdates that.
+        // The cache tracks how much of the file is holes, for stat(2) and lseek(2). Clearing invalidates that.
         if how.clears {
             held.cache().forget_holes();
         } else {
-            // Reserving writes no data. So if the file grows up to `end`, its new blocks are a hole.
+            // Reserving writes no data, so if the file grows to `end`, its new blocks are a hole.
             held.cache().on_data_change(end);
         }
         let mut edit = Edit::new(self, [&held]);
@@ -267,7 +267,7 @@ impl Session {
         edit.update(&held, |inode| {
             // `update` has set `changed` to the current time.
             inode.modified = inode.changed;
-            // An unprivileged caller outside the file's group removes the set-group-id bit.
+            // An unprivileged caller outside the file's group clears the set-group-id bit.
             inode.mode = how.caller.mode_after_change(inode);
             if !how.keeps_size {
                 inode.size = inode.size.max(end);
@@ -278,7 +278,7 @@ impl Session {
     }
 }
 
-/// The offset after a part of a file. Fails with `FBIG` if it exceeds the largest size of a file.
+/// Returns the end offset of a range. Fails with `FBIG` if it exceeds the maximum file size.
 fn checked_end(offset: u64, length: u64) -> Result<u64, Errno> {
     match offset.checked_add(length) {
         Some(end) if end <= FILE_MAX_BYTES => Ok(end),
@@ -286,7 +286,7 @@ fn checked_end(offset: u64, length: u64) -> Result<u64, Errno> {
     }
 }
 
-/// Returns how many of the pieces the next record takes, and whether they form an extent.
+/// Returns how many pieces go into the next record, and whether they form an extent.
 fn plan_next_record(pieces: &[Piece<'_>]) -> (usize, bool) {
     let whole_blocks = pieces.iter().take_while(|piece| piece.data.len() == BLOCK_BYTES).count();
     if whole_blocks >= EXTENT_MIN_BLOCKS as usize {
@@ -296,8 +296,8 @@ fn plan_next_record(pieces: &[Piece<'_>]) -> (usize, bool) {
     }
 }
 
-/// Extends a large write by the data before it that is not in an extent. So a sequence of unaligned writes makes one
-/// extent for each write. Returns the new offset and data.
+/// Extends a large write backwards over the preceding data that is not in an extent, so that a sequence of unaligned
+/// writes creates one extent per write. Returns the new offset and data.
 fn with_earlier_data(held: &Held, offset: u64, data: &Bytes) -> (u64, Bytes) {
     let blocks = block_of(offset + data.len() as u64) - block_of(offset);
     if (data.len() as u64) < start_of(EXTENT_MIN_BLOCKS) {
@@ -311,7 +311,7 @@ fn with_earlier_data(held: &Held, offset: u64, data: &Bytes) -> (u64, Bytes) {
     }
 }
 
-/// The cached data from `offset` up to `end`. `None` if a part is not cached.
+/// Returns the cached data from `offset` up to `end`, or `None` if any of it is not cached.
 fn copy_blocks(held: &Held, offset: u64, end: u64) -> Option<Vec<u8>> {
     let mut data = Vec::with_capacity((end - offset) as usize);
     let cache = held.cache();
@@ -321,18 +321,18 @@ fn copy_blocks(held: &Held, offset: u64, end: u64) -> Option<Vec<u8>> {
         let from = offset.max(start) - start;
         let to = (end - start).min(BLOCK_BYTES as u64);
         data.extend(bytes.get(from as usize..bytes.len().min(to as usize)).unwrap_or_default());
-        // If a block is short, its rest is zeros.
+        // Pad a short block with zeros.
         data.resize((start + to - offset) as usize, 0);
     }
     Some(data)
 }
 
-/// What `fallocate` does with a part of a file.
+/// What `fallocate` does to a range of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Allocate {
-    /// The part becomes zeros.
+    /// Whether the range is zeroed.
     pub(crate) clears: bool,
-    /// The file does not become longer.
+    /// Whether the file is kept from growing.
     pub(crate) keeps_size: bool,
     pub(crate) caller: Caller,
 }
@@ -341,7 +341,7 @@ fn is_start(offset: u64) -> bool {
     offset.is_multiple_of(BLOCK_BYTES as u64)
 }
 
-/// A part of a write that lies in one block.
+/// The part of a write that falls within one block.
 struct Piece<'a> {
     block: u32,
     offset: usize,
@@ -349,13 +349,13 @@ struct Piece<'a> {
 }
 
 impl Piece<'_> {
-    /// The place in the file after the piece.
+    /// The file offset just past this piece.
     fn end(&self) -> u64 {
         start_of(self.block) + (self.offset + self.data.len()) as u64
     }
 }
 
-/// Splits data at the borders of blocks.
+/// Splits data at block boundaries.
 fn pieces(offset: u64, data: &[u8]) -> impl Iterator<Item = Piece<'_>> {
     let first = (offset % BLOCK_BYTES as u64) as usize;
     let (head, rest) = data.split_at(data.len().min(BLOCK_BYTES - first));

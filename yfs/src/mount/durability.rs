@@ -1,7 +1,7 @@
-//! Requests for durability.
+//! Durability requests.
 //!
-//! `fsync`, `fdatasync`, `msync`, synchronous writes and `umount.yfs` all end in [`Mount::sync`]. The options `sync`
-//! and `dirsync` use [`Mount::run_and_store`].
+//! `fsync`, `fdatasync`, `msync`, synchronous writes and `umount.yfs` all end up in [`Mount::sync`]. The `sync` and
+//! `dirsync` options use [`Mount::run_and_store`].
 
 use std::sync::Arc;
 
@@ -17,19 +17,19 @@ use super::session::{Session, can_write};
 use crate::model::inode::{Ino, Inode, Name};
 
 impl Mount {
-    /// Waits until the store has all changes of an inode, from all mounts. Returns an error if that
-    /// takes too long, or if there is a loss to report.
+    /// Waits until the store has all changes to an inode, from all mounts. Fails if that takes too long, or if there is
+    /// a loss to report.
     pub(crate) async fn sync(&self, thread: u32, ino: Ino, handle: HandleId) -> Result<(), Errno> {
         let store = |session: Arc<Session>| async move {
             session.handles.check_own_locks(handle)?;
             session.store_changes(ino).await
         };
         let stored = self.run_for(thread, store).await;
-        // A session reports its losses before the next one begins. So this check covers all earlier ones.
+        // A session reports its losses before the next one starts, so this check covers all earlier sessions.
         self.handles.report_loss(handle).and(self.losses.check_intact(ino)).and(stored)
     }
 
-    /// Creates a file, and opens it when the store has it.
+    /// Creates a file, and opens it once the store has it.
     pub(super) async fn create_stored(
         &self,
         thread: u32,
@@ -41,7 +41,7 @@ impl Mount {
         let create = |session: Arc<Session>| async move {
             let needs_claim = can_write(flags) && session.is_coordination_file(dir, name).await?;
             let held = session.create_or_find(dir, name, new.clone(), flags, needs_claim).await?;
-            // The file stays usable if another mount removes its name before it is open.
+            // Keep the file usable even if another mount unlinks it before it is open.
             session.open_files.look_up(&held, Reference::NotAdded).map(|()| held.ino())
         };
         let ino = Box::pin(self.run_and_store(thread, create)).await?;
@@ -52,8 +52,8 @@ impl Mount {
         self.run(open).await
     }
 
-    /// Runs an operation, and waits until the store has all changes of the mount. Returns an error if the mount
-    /// has lost changes meanwhile.
+    /// Runs an operation, and waits until the store has all of the mount's changes. Fails if the mount loses changes in
+    /// the meantime.
     pub(super) async fn run_and_store<T, F>(
         &self,
         thread: u32,
@@ -75,7 +75,8 @@ impl Mount {
 
 impl Session {
     async fn store_changes(&self, ino: Ino) -> Result<(), Errno> {
-        // Linux 7.3 does not deliver `syncfs` to a mount like this, so the root directory stands for the whole mount.
+        // Linux 7.3 does not deliver `syncfs` to this kind of mount, so the root directory stands in for the whole
+        // mount.
         let flushed = if ino == Ino::ROOT { self.log.flush_all().await } else { self.flush_file(ino).await };
         flushed.map_err(|_| INTERRUPTED)?;
         // Another mount stores its changes before it shares the lock.

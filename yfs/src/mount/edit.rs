@@ -1,7 +1,7 @@
-//! The changes of one operation: made in the caches, and added to the log as one record.
+//! One operation's changes, which are applied to the caches and appended to the log as a single record.
 //!
-//! An operation first acquires all locks and loads everything that it needs. Then it makes its
-//! edit without waiting. So an operation that is dropped while it waits has changed nothing.
+//! An operation first acquires all its locks and loads everything that it needs, and then makes its edit without
+//! waiting. If it is dropped while waiting, it has therefore changed nothing.
 
 use bytes::Bytes;
 
@@ -16,7 +16,7 @@ use crate::model::inode::{Entry, Extra, Ino, Inode, Name, Time};
 use crate::model::limits::BLOCK_BYTES;
 use crate::model::ranges::Ranges;
 
-/// The edit of an operation.
+/// An operation's edit.
 #[derive(Debug)]
 pub(crate) struct Edit<'a> {
     session: &'a Session,
@@ -26,18 +26,18 @@ pub(crate) struct Edit<'a> {
 }
 
 impl<'a> Edit<'a> {
-    /// Starts the edit of these inodes, which are locked exclusively.
+    /// Starts editing these inodes, which must be locked exclusively.
     pub(crate) fn new(session: &'a Session, held: impl IntoIterator<Item = &'a Held>) -> Self {
         let held: Vec<&Held> = held.into_iter().collect();
         Edit { session, held, changes: Vec::new(), extents: NewExtents::default() }
     }
 
-    /// Creates an inode. Its cache already has the first state.
+    /// Creates an inode, whose cache already holds the initial state.
     pub(crate) fn create(&mut self, new: &Held) {
         self.changes.push(Change::Create(new.ino(), new.inode()));
     }
 
-    /// Changes an inode. The time of its last change is updated before `change` is called.
+    /// Changes an inode. Its change time is updated before `change` is called.
     pub(crate) fn update(&mut self, held: &Held, change: impl FnOnce(&mut Inode)) {
         let mut cache = held.cache();
         cache.inode.changed = Time::after(cache.inode.changed);
@@ -48,8 +48,8 @@ impl<'a> Edit<'a> {
         self.changes.push(Change::Update(held.ino(), cache.inode.clone()));
     }
 
-    /// Adds an entry to a directory, at the place of a removed entry or else at the end. A subdirectory
-    /// also adds a link to the directory.
+    /// Adds a directory entry, either at the position of a removed entry or at the end. Adding a subdirectory also
+    /// increments the directory's link count.
     pub(crate) fn add_entry(&mut self, dir: &Held, name: &Name, child: &Held, free_place: Option<u64>) {
         let ino = child.ino();
         let kind = child.cache().inode.kind().as_raw_mode();
@@ -66,7 +66,7 @@ impl<'a> Edit<'a> {
         self.set_entry(dir, name, Some(Entry { ino, kind, place }));
     }
 
-    /// Removes an entry from a directory. Returns its place.
+    /// Removes a directory entry, and returns its position.
     pub(crate) fn remove_entry(&mut self, dir: &Held, name: &Name, child: &Held) -> Option<u64> {
         let place = dir.cache().entries.get(name).flatten().map(|entry| entry.place);
         let is_directory = child.cache().inode.is_directory();
@@ -80,7 +80,7 @@ impl<'a> Edit<'a> {
         place
     }
 
-    /// Removes one link of an inode. A directory has only one name, so its number of links becomes 0.
+    /// Removes one link to an inode. A directory has only one name, so its link count drops to 0.
     pub(crate) fn unlink(&mut self, child: &Held) {
         self.update(child, |inode| inode.links = if inode.is_directory() { 0 } else { inode.links - 1 });
         if child.cache().inode.links == 0 {
@@ -98,20 +98,20 @@ impl<'a> Edit<'a> {
         self.changes.push(Change::Attribute(held.ino(), name.clone(), value));
     }
 
-    /// Removes the capabilities of a program whose content changes.
+    /// Removes the capabilities of an executable whose content is changing.
     pub(crate) fn remove_capabilities(&mut self, held: &Held) {
         if held.cache().attributes.contains_key(CAPABILITIES) {
             self.set_attribute(held, &Name::from_static(CAPABILITIES), None);
         }
     }
 
-    /// Replaces the locks on ranges.
+    /// Replaces the byte-range locks.
     pub(crate) fn set_ranges(&mut self, held: &Held, ranges: Ranges) {
         held.cache().ranges = ranges.clone();
         self.changes.push(Change::Ranges(held.ino(), ranges));
     }
 
-    /// Overwrites a part of a block. The block must be known if `Blocks::must_load` says so.
+    /// Overwrites part of a block. The block must be cached if `Blocks::must_load` says so.
     pub(crate) fn write(&mut self, held: &Held, block: u32, offset: usize, data: &[u8]) {
         let ino = held.ino();
         let written = held.cache().blocks.write(block, offset, data, self.session.copies.has_patches());
@@ -131,14 +131,14 @@ impl<'a> Edit<'a> {
     pub(crate) fn write_extent(&mut self, held: &Held, first: u32, data: Bytes) {
         held.cache().blocks.set_extent(first, &data);
         let count = u32::try_from(data.len() / BLOCK_BYTES).expect("an extent is small");
-        // The log sets the number of the extent.
+        // The log assigns the extent's number.
         let extent = ExtentId { mount: self.session.mount, number: 0 };
         self.changes.push(Change::Refer { ino: held.ino(), first, count, extent, copies: Vec::new() });
         self.extents.data.push(data);
         self.extents.size_before = held.cache().inode.size;
     }
 
-    /// Replaces data by zeros. The blocks at both ends must be known.
+    /// Zeroes a range of data. The blocks at both ends must be cached.
     pub(crate) fn clear(&mut self, held: &Held, from: u64, to: u64) {
         let ino = held.ino();
         self.session.note_overwrite(ino, from, to, held.cache().inode.size);
@@ -147,7 +147,7 @@ impl<'a> Edit<'a> {
         self.changes.extend(to_replace.into_iter().map(|(block, bytes)| Change::Block { ino, block, bytes }));
     }
 
-    /// Adds the record to the log.
+    /// Appends the record to the log.
     pub(crate) fn finish(self) {
         let locks: Vec<(Ino, u64)> = self.held.iter().map(|held| (held.ino(), held.token())).collect();
         let number = self.session.log.append(Record { locks, changes: self.changes }, self.extents);

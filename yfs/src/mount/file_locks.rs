@@ -1,23 +1,22 @@
-//! Locks that programs take on files, with `flock` and `fcntl`.
+//! File locks that applications take with `flock` and `fcntl`.
 //!
-//! They are a list in the store, which the inode's lock protects. A program that waits tries again
-//! and again, because the lock service does not know these locks. The locks of a mount that has
-//! ended have no effect.
+//! They are kept as a list in the store, protected by the inode's lock. The lock service knows nothing about them, so
+//! waiters have to poll. Locks that belong to an ended mount have no effect.
 //!
-//! **No request passes an earlier waiter whose lock is free.** The waiters of all mounts are in the list, too.
-//! A request passes a waiter that a lock blocks, because the holder of that lock may depend on the request. So
-//! overlapping readers can starve a writer, as in Linux.
-//! The waiters of a mount lose their places if one of them leaves its free lock unused for [`UNCLAIMED_MAX`].
+//! **No request overtakes an earlier waiter whose lock is free.** The list also records the waiters on all mounts. A
+//! request does overtake a waiter that is blocked by a lock, because that lock's holder may depend on the request, so
+//! overlapping readers can starve a writer, as in Linux. A mount's waiters lose their places if one of them leaves its
+//! free lock unused for [`UNCLAIMED_MAX`].
 //!
-//! Each lock belongs to the handle through which it was taken, and ends with it at the latest. If the next
-//! session cannot take it back, the handle fails: see `taking_back.rs` and `handles.rs`.
+//! Each lock belongs to the handle through which it was taken, and never outlives it. If the next session cannot
+//! reclaim the lock, the handle fails; see `taking_back.rs` and `handles.rs`.
 //!
-//! **A call that gives up a write lock of `fcntl` succeeds only after the store has the earlier changes of the mount.**
-//! SQLite commits by removing its journal, without `fsync`, and then unlocks. If that removal were lost, another
-//! host would roll a confirmed transaction back. The rule includes `close`, but not for the locks of an open file
-//! (`flock` and `F_OFD_SETLK`). The kernel reports the end of an open file only after `close` has returned.
+//! **A call that releases an `fcntl` write lock only succeeds once the store has the mount's earlier changes.** SQLite
+//! commits by removing its journal, without `fsync`, and then unlocks. If that removal were lost, another host would
+//! roll back a confirmed transaction. The rule also covers `close`, except for locks that belong to an open file
+//! (`flock` and `F_OFD_SETLK`), because the kernel only releases an open file after `close` has returned.
 //!
-//! Readers do not yield to a blocked writer for a limited time either, because a reader with a shorter timeout would
+//! Readers do not yield to a blocked writer even for a limited time, because a reader with a shorter timeout would
 //! fail, and one with a timer signal would keep restarting the wait.
 
 use std::collections::{BTreeSet, HashMap};
@@ -37,19 +36,19 @@ use crate::model::limits::{RANGES_MAX, WAITS_MAX};
 use crate::model::ranges::{Kind, Owner, RangeLock, Ranges};
 use crate::model::service::{Ask, StoreAnswer};
 
-/// Pause before a range that is locked is tried again. It doubles up to the maximum.
+/// Delay before retrying a locked range. It doubles up to the maximum.
 const RETRY_MIN: Duration = Duration::from_millis(2);
 const RETRY_MAX: Duration = Duration::from_millis(100);
-/// Longest pause after a slow attempt. It must be well below [`UNCLAIMED_MAX`].
+/// Maximum delay after a slow attempt. It must be well below [`UNCLAIMED_MAX`].
 const SLOW_RETRY_MAX: Duration = Duration::from_secs(1);
-/// Longest time for which a free lock is kept for a waiter of another mount, which may be cut off from the store.
+/// How long a free lock is kept for a waiter on another mount, which may be cut off from the store.
 const UNCLAIMED_MAX: Duration = Duration::from_secs(5);
 
 /// A range to lock or unlock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Range {
     pub(crate) kind: Kind,
-    /// The number that the kernel uses for the owner.
+    /// The kernel's id for the owner.
     pub(crate) owner: u64,
     pub(crate) handle: HandleId,
     pub(crate) pid: u32,
@@ -66,10 +65,10 @@ impl Range {
     }
 }
 
-/// The owners that have locks. They outlive the sessions of the mount.
+/// The owners that hold locks. They outlive the mount's sessions.
 ///
-/// The store knows them by numbers of their own. The kernel can reuse its number for a new open file
-/// while the locks of a closed one are still being removed.
+/// The store knows them by separate numbers, because the kernel can reuse its id for a new open file while a closed
+/// file's locks are still being removed.
 #[derive(Debug, Default)]
 pub(super) struct Owners {
     last_number: u64,
@@ -79,33 +78,33 @@ pub(super) struct Owners {
 #[derive(Debug)]
 struct LocalOwner {
     owner: Owner,
-    /// The number that the kernel uses. A claim has none.
+    /// The kernel's id for the owner. A claim has none.
     kernel_number: Option<u64>,
-    /// The handle of its last lock.
+    /// The handle that took its most recent lock.
     handle: HandleId,
-    /// The process of its last lock.
+    /// The process that took its most recent lock.
     pid: u32,
-    /// One of its locks is or was a write lock.
+    /// Whether it holds or has held a write lock.
     is_writer: bool,
-    /// One of its present locks is a write lock.
+    /// Whether it currently holds a write lock.
     has_write_lock: bool,
-    /// Its locks have ended for their holder, whose requests fail. They still exclude other owners.
+    /// Whether the holder has lost these locks, so that its requests fail. The locks still exclude other owners.
     has_ended: bool,
 }
 
 impl Owners {
-    /// The files with locks.
+    /// The files that have locks.
     pub(super) fn files(&self) -> BTreeSet<Ino> {
         self.by_file.keys().copied().collect()
     }
 
-    /// The owners of a file, and whether one of them has had a write lock.
+    /// Returns a file's lock owners, and whether any of them has held a write lock.
     pub(super) fn of(&self, ino: Ino) -> (Vec<Owner>, bool) {
         let locals = || self.by_file.get(&ino).into_iter().flatten();
         (locals().map(|local| local.owner).collect(), locals().any(|local| local.is_writer))
     }
 
-    /// The owner of a range, if it has locks on the file.
+    /// The range's owner, if it holds locks on the file.
     pub(super) fn owner(&mut self, ino: Ino, range: Range) -> Option<Owner> {
         self.find(ino, range).map(|local| local.owner)
     }
@@ -119,18 +118,18 @@ impl Owners {
         self.on_file(ino).any(|local| local.owner.is_claim())
     }
 
-    /// Whether the owner of a range has a write lock on any part of the file.
+    /// Whether the range's owner holds a write lock on any part of the file.
     pub(super) fn has_write_lock(&mut self, ino: Ino, range: Range) -> bool {
         self.find(ino, range).is_some_and(|local| local.has_write_lock)
     }
 
-    /// Whether a write lock or a claim ends with a handle.
+    /// Whether releasing this handle would end a write lock or a claim.
     pub(super) fn handle_has_write_lock(&mut self, ino: Ino, handle: HandleId) -> bool {
         self.on_file(ino).any(|local| local.handle == handle && local.has_write_lock)
     }
 
-    /// Removes and returns the owners of a handle that is released. The kernel does not unlock the locks that belong
-    /// to an open file instead of a process.
+    /// Removes and returns the owners of a handle that is being released. The kernel sends no unlock for locks that
+    /// belong to an open file rather than a process.
     pub(super) fn release(&mut self, ino: Ino, handle: HandleId) -> Vec<Owner> {
         self.take(ino, |local| local.handle == handle)
     }
@@ -143,7 +142,7 @@ impl Owners {
         self.on_file(ino).find(|local| local.owner.kind == range.kind && local.kernel_number == Some(range.owner))
     }
 
-    /// Removes and returns some owners of a file.
+    /// Removes and returns the file's owners that match `is_taken`.
     fn take(&mut self, ino: Ino, is_taken: impl Fn(&LocalOwner) -> bool) -> Vec<Owner> {
         let Some(all) = self.by_file.get_mut(&ino) else { return Vec::new() };
         let taken = all.extract_if(.., |local| is_taken(local)).map(|local| local.owner).collect();
@@ -154,7 +153,7 @@ impl Owners {
     }
 }
 
-/// The place of a request among the waiters of a file. Dropping it removes the wait from the list.
+/// A request's place among a file's waiters. Dropping it removes the wait from the list.
 struct Waiter<'a> {
     session: &'a Arc<Session>,
     ino: Ino,
@@ -162,7 +161,7 @@ struct Waiter<'a> {
 }
 
 impl Waiter<'_> {
-    /// Adds the wait to the list of the held file, unless it is there or the list is full.
+    /// Adds the wait to the held file's list, unless it is already there or the list is full.
     fn enter(&mut self, held: &Held, wanted: RangeLock) -> Result<(), Errno> {
         let wait = *self.wait.get_or_insert(wanted.to_wait());
         let mut ranges = held.cache().ranges.clone();
@@ -180,7 +179,7 @@ impl Drop for Waiter<'_> {
         let session = Arc::clone(self.session);
         let ino = self.ino;
         drop(runtime.spawn(async move {
-            // Another thread of the same owner enters its wait again. All waits end with the session.
+            // Another thread of the same owner will re-add its own wait. All waits end with the session.
             while !session.log.is_ended() && session.remove_wait(ino, wait).await.is_err_and(|it| it != Errno::STALE) {
                 tokio::time::sleep(RETRY_MAX).await;
             }
@@ -189,8 +188,8 @@ impl Drop for Waiter<'_> {
 }
 
 impl Session {
-    /// Locks a range of a file. With `waits`, it polls until the range is free. Otherwise it fails with `AGAIN` if
-    /// the range is not free.
+    /// Locks a range of a file. If the range is busy, this polls until it is free when `waits` is set, and otherwise
+    /// fails with `AGAIN`.
     pub(crate) async fn lock_range(
         self: &Arc<Self>,
         ino: Ino,
@@ -201,20 +200,20 @@ impl Session {
         let mut pause = RETRY_MIN;
         let mut last_ahead = 0;
         let mut waiter = Waiter { session: self, ino, wait: None };
-        // A read lock can replace a write lock of the same owner, which counts as an unlock.
+        // A read lock can replace the same owner's write lock, which counts as an unlock.
         if !is_write {
             self.before_unlock(ino, range).await?;
         }
 
-        // `claim_if_tdb` can add a block to the cache, and the cleaning works best while no inode is held.
+        // `claim_if_tdb` can add a block to the cache, and cache cleanup works best while no inode is held.
         self.clean_blocks();
 
         loop {
             let attempt = Instant::now();
-            // A lock or a wait adds a record to the mount's log. `room_for_note` waits for room there, and succeeds
+            // A lock or a wait appends a record to the mount's log. `room_for_note` waits for room there, and succeeds
             // even if lost changes have made the mount read-only.
             self.log.room_for_note().await?;
-            // A handle or owner that has lost a lock with an earlier session gets no further one.
+            // A handle or owner that lost a lock in an earlier session cannot take any more.
             self.handles.check_locks(range.handle, Some(range.owner))?;
             let held = self.hold(ino, Mode::Exclusive).await?;
             if range.kind == Kind::Range {
@@ -227,7 +226,7 @@ impl Session {
             if is_free && range.kind == Kind::Range {
                 self.claim_if_tdb(&held, range.handle).await?;
             }
-            // A lock can need two more entries, because it can split another lock of its owner. If they do not fit,
+            // A lock can need two more entries, because it can split another of its owner's locks. If they do not fit,
             // removing the locks of ended mounts may make room.
             if is_free && held.cache().ranges.lock_count() + 2 > RANGES_MAX {
                 self.forget_ended_mounts(&held).await?;
@@ -236,13 +235,14 @@ impl Session {
             held.check()?;
             if is_free {
                 self.add_lock(&held, range, new, waiter.wait)?;
-                // `add_lock` has removed the wait from the list, so the drop of `waiter` has nothing to remove.
+                // `add_lock` has removed the wait from the list, so there is nothing to remove when `waiter` is
+                // dropped.
                 waiter.wait = None;
                 return Ok(());
             }
 
-            // As in Linux, a conversion of `flock` first drops the old lock. Otherwise two holders of a
-            // shared lock would wait for each other.
+            // As in Linux, converting an `flock` lock drops the old lock first. Otherwise, two holders of a shared lock
+            // would wait for each other.
             if range.kind == Kind::File && self.lock_owners.lock().find(ino, range).is_some() {
                 self.remove_locks(&held, &[new.owner], 0, u64::MAX)?;
             }
@@ -251,18 +251,17 @@ impl Session {
             }
             waiter.enter(&held, new)?;
 
-            // `ahead` counts the waiters before this one. A free range stays unused until the first waiter tries again,
-            // so the pause restarts when the position changes, and is shortest at the front.
+            // `ahead` counts the waiters in front of this one. A free range stays unused until the first waiter
+            // retries, so the delay is reset whenever the position changes, and is shortest at the front.
             let ahead = held.cache().ranges.waits_before(&new, waiter.wait).count() as u32;
             if ahead != last_ahead {
                 last_ahead = ahead;
                 pause = (RETRY_MIN * (1 + ahead)).min(RETRY_MAX);
             }
-            // Each attempt takes the inode's lock from the mount that works on the file. To leave that mount time, the
-            // pause covers one attempt of this waiter and of each one before it.
+            // Each attempt takes the inode's lock away from the mount that is working on the file. To give that mount
+            // time, the delay covers one attempt by this waiter and by each one ahead of it.
             let least = (attempt.elapsed() * (1 + ahead)).min(SLOW_RETRY_MAX);
-            // An unlock on this mount ends the pause early. The subscription begins under the inode's lock, so it
-            // misses none.
+            // An unlock on this mount cuts the delay short. We subscribe under the inode's lock, so none can be missed.
             let changed = Arc::clone(held.ranges_changed()).notified_owned();
             drop(held);
             drop(tokio::time::timeout(pause.max(least), changed).await);
@@ -270,7 +269,7 @@ impl Session {
         }
     }
 
-    /// Stores the changes of the mount if the owner of a range may give up a write lock of `fcntl`.
+    /// Stores the mount's changes if the range's owner may be releasing an `fcntl` write lock.
     pub(super) async fn before_unlock(&self, ino: Ino, range: Range) -> Result<(), Errno> {
         self.handles.check_locks(range.handle, Some(range.owner))?;
         if range.kind == Kind::Range && self.is_writer(ino, range) {
@@ -280,17 +279,17 @@ impl Session {
         }
     }
 
-    /// Whether the owner of a range has locks on a file, of which one is or was a write lock.
+    /// Whether the range's owner holds locks on a file, one of which is or was a write lock.
     pub(super) fn is_writer(&self, ino: Ino, range: Range) -> bool {
         self.lock_owners.lock().find(ino, range).is_some_and(|local| local.is_writer)
     }
 
-    /// Lets the handles with locks on a file fail. The locks that the session `adopter` has taken back still exclude
-    /// other owners. The mount forgets the others.
+    /// Makes the handles that have locks on a file fail. Locks that the `adopter` session has reclaimed still exclude
+    /// other owners, and the mount forgets the rest.
     pub(super) fn end_file_locks(&self, ino: Ino, adopter: Option<MountId>) {
         let path = self.losses.paths.lock().of(ino);
         let is_lost = |local: &LocalOwner| Some(local.owner.mount) != adopter;
-        // No new job can find a file without a name, so its lock keeps none out.
+        // No new job can find an unlinked file, so its lock does not keep any out.
         let has_name = !self.open_files.is_unnamed(ino);
         // A `close` must find each lock either here or in the handles.
         let mut owners = self.lock_owners.lock();
@@ -324,7 +323,7 @@ impl Session {
         owners.take(ino, is_lost);
     }
 
-    /// Lets the requests fail that may rely on the ended locks of an owner.
+    /// Fails the requests that may rely on an owner's lost locks.
     fn fail_holder(&self, ino: Ino, local: &LocalOwner, path: &str) {
         let LocalOwner { kernel_number, handle, pid, .. } = *local;
         let Some(kernel_number) = kernel_number else {
@@ -341,8 +340,8 @@ impl Session {
         }
     }
 
-    /// Moves the locks that a held file still lists from an earlier session to this one. Returns whether it has listed
-    /// all owners.
+    /// Transfers the locks that a held file still lists from an earlier session to this one. Returns whether all owners
+    /// were listed.
     pub(super) fn adopt_locks(&self, held: &Held) -> Result<bool, Errno> {
         let mut owners = self.lock_owners.lock();
         let found = held.cache().ranges.clone();
@@ -369,7 +368,7 @@ impl Session {
         }
     }
 
-    /// A lock that prevents locking this range.
+    /// Finds a lock that prevents locking this range.
     pub(crate) async fn find_conflict(
         &self,
         ino: Ino,
@@ -413,7 +412,7 @@ impl Session {
         Ok(())
     }
 
-    /// Gives a handle its claim: see `claims.rs`. There must be no conflict.
+    /// Gives a handle its claim; see `claims.rs`. There must be no conflict.
     pub(super) fn add_claim(&self, held: &Held, handle: HandleId) -> Result<(), Errno> {
         let mut owners = self.lock_owners.lock();
         // The kernel can ask for several pages at once.
@@ -437,12 +436,12 @@ impl Session {
         Ok(())
     }
 
-    /// Unlocks the bytes from `start` to `end` for these owners. Forgets those of them that have no lock left.
+    /// Unlocks the bytes from `start` to `end` for these owners, and forgets any owner that has no locks left.
     fn remove_locks(&self, held: &Held, owners: &[Owner], start: u64, end: u64) -> Result<(), Errno> {
         let mut ranges = held.cache().ranges.clone();
         let mut locals = self.lock_owners.lock();
         for owner in owners {
-            // An owner whose locks have ended loses all of them. Its unlock reports an error, after which SQLite does
+            // If an owner has lost its locks, remove all of them. Its unlock reports an error, after which SQLite does
             // not unlock its other ranges.
             let has_ended = locals.on_file(held.ino()).any(|local| local.owner == *owner && local.has_ended);
             if has_ended {
@@ -460,10 +459,10 @@ impl Session {
         Ok(())
     }
 
-    /// Replaces the locks of a file. Fails if they would not fit into a record. This can also happen to
-    /// an unlock that splits a range.
+    /// Replaces a file's locks. Fails if they would not fit in a record, which can also happen when an unlock splits a
+    /// range.
     ///
-    /// A caller that changes the owners holds their mutex. So the next session finds both changes or neither.
+    /// A caller that changes the owners must hold their mutex, so that the next session sees both changes or neither.
     fn set_ranges(&self, held: &Held, ranges: Ranges) -> Result<(), Errno> {
         if self.log.is_ended() {
             return Err(INTERRUPTED);
@@ -478,7 +477,7 @@ impl Session {
         Ok(())
     }
 
-    /// The lock for a request. An owner without locks gets a new number.
+    /// Builds the lock for a request. An owner without locks gets a new number.
     fn range_lock(&self, ino: Ino, range: Range, is_write: bool) -> RangeLock {
         let Range { kind, pid, start, end, .. } = range;
         let mut owners = self.lock_owners.lock();
@@ -489,9 +488,9 @@ impl Session {
         RangeLock { owner, pid, is_write, start, end }
     }
 
-    /// Returns the lock or wait that blocks a request. `find` selects it from the list of the held file.
+    /// Returns the lock or wait that blocks a request, as selected by `find` from the held file's list.
     ///
-    /// The entries of a mount that has ended block nothing. If `find` selects one, they are removed and it runs again.
+    /// An ended mount's entries block nothing. If `find` selects one, they are removed and it runs again.
     pub(super) async fn obstacle(
         &self,
         held: &Held,
@@ -505,7 +504,7 @@ impl Session {
         }
     }
 
-    /// Removes the waits of a mount that does not take its turn. A waiter that returns enters the list again.
+    /// Removes the waits of a mount that is not taking its turn. A waiter that comes back rejoins the list.
     fn forget_absent_waiters(&self, held: &Held) -> Result<(), Errno> {
         let mut seen = held.unclaimed();
         let since = |wanted| seen.iter().copied().find(|(it, _)| *it == wanted).unwrap_or((wanted, Instant::now()));
@@ -517,7 +516,7 @@ impl Session {
         self.set_ranges(held, ranges)
     }
 
-    /// Makes room in the list of a held file.
+    /// Makes room in a held file's list.
     async fn forget_ended_mounts(&self, held: &Held) -> Result<(), Errno> {
         let mounts: BTreeSet<MountId> = held.cache().ranges.0.iter().map(|lock| lock.owner.mount).collect();
         for mount in mounts {

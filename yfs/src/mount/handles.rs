@@ -1,26 +1,27 @@
-//! The handles of open files, and the losses that each of them still has to report.
+//! Open file handles, and the losses that each of them has yet to report.
 //!
-//! A handle stands for one `open`. Descriptors from `dup` and `fork` share it. Handles outlive the
-//! sessions of the mount.
+//! A handle corresponds to one `open`, and is shared by descriptors from `dup` and `fork`. Handles outlive the mount's
+//! sessions.
 //!
-//! If changes of a file are lost, each handle of the file reports this once, as `errseq_t` does in
-//! Linux. Until one of them has reported it, new handles of the file report it too. `close` also
-//! fails, but does not count as a report, because a child process may close an inherited descriptor.
+//! If changes to a file are lost, each of its handles reports that once, as with `errseq_t` in Linux. Until one of them
+//! has reported it, new handles for the file report it too. `close` also fails, but does not count as a report, because
+//! a child process may close an inherited descriptor.
 //!
-//! The root directory stands for the whole mount, so it also reports the losses of all files once. A new handle of it
-//! omits those that a file has reported or an operator has acknowledged.
+//! The root directory stands in for the whole mount, so it also reports the losses of all files once. A newly opened
+//! handle for it omits losses that a file has reported or an operator has acknowledged.
 //!
-//! **A handle whose file lock has ended with a session fails until it is closed**, as in Linux's NFS client. A lock
-//! of `fcntl` belongs to a process, so the other handles of that file fail for this process too. Requests for
-//! pages, truncations and `fallocate` name no owner. They fail for all handles that were open when the lock ended.
-//! Except for pages, they name a thread, so they also fail for the process of the lock.
+//! **A handle whose file lock was lost with a session fails until it is closed**, as in Linux's NFS client. An `fcntl`
+//! lock belongs to a process, so the file's other handles fail for that process too. Page requests, truncations and
+//! `fallocate` do not identify an owner, so they fail on all handles that were open when the lock was lost. Except for
+//! page requests, they do identify a thread, so they also fail for the process that held the lock.
 //!
-//! **A process whose write lock of `fcntl` has ended can use no file until it closes the locked one.** Such a lock can
-//! protect any other file, also one that does not exist yet, such as the WAL of a database. The process is *barred*.
-//! It can still look up names, unlock and close. Requests for pages are not affected, because all processes share them.
+//! **A process that has lost an `fcntl` write lock cannot use any file until it closes the locked one.** Such a lock
+//! can protect any other file, even one that does not exist yet, such as a database's WAL. We call the process
+//! *barred*. It can still look up names, unlock and close. Page requests are not affected, because pages are shared by
+//! all processes.
 //!
-//! A lock of `flock` has no such process, because it usually protects the work of children. If an exclusive one is
-//! lost, the whole mount rejects changes: see `losses.rs`.
+//! An `flock` lock is not tied to one process in this way, because it usually protects the work of child processes. If
+//! an exclusive one is lost, the whole mount rejects changes; see `losses.rs`.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -31,11 +32,11 @@ use super::callers::is_thread_of;
 use super::privileges::Caller;
 use crate::model::inode::Ino;
 
-/// Number of a handle. Numbers are never reused.
+/// Identifies a handle. Ids are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct HandleId(pub(crate) u64);
 
-/// All handles of a mount.
+/// All of a mount's handles.
 #[derive(Debug, Default)]
 pub(crate) struct Handles(Mutex<Table>);
 
@@ -43,42 +44,42 @@ pub(crate) struct Handles(Mutex<Table>);
 struct Table {
     last: u64,
     open: HashMap<HandleId, Opened>,
-    /// Files with a loss that no handle has reported. It needs no limit, because each lost session adds
-    /// only the files of one log.
+    /// Files with a loss that no handle has reported. This needs no limit, because each lost session only adds the
+    /// files in one log.
     unreported: HashSet<Ino>,
-    /// Some of these losses are newer than the last report of the root directory.
+    /// Whether any of these losses is newer than the root directory's last report.
     is_new_to_root: bool,
     ended_ranges: Vec<EndedRange>,
     barred: Vec<BarredProcess>,
-    /// Open handles whose exclusive lock of `flock` another mount may have taken, with the paths of their files.
+    /// Open handles whose exclusive `flock` lock may have been taken by another mount, with their files' paths.
     lost_flocks: HashMap<HandleId, String>,
 }
 
-/// The locks of `fcntl` that one owner had on a file when the session ended.
+/// The `fcntl` locks that one owner held on a file when the session ended.
 #[derive(Debug)]
 struct EndedRange {
     ino: Ino,
-    /// The kernel's number for the owner.
+    /// The kernel's id for the owner.
     owner: u64,
-    /// The process that took the last lock. 0 if it is not in the PID namespace of the mount.
+    /// The process that took the last lock, or 0 if it is outside the mount's PID namespace.
     pid: u32,
     /// The handle that took the last lock.
     handle: HandleId,
     is_writer: bool,
-    /// Number of the newest handle of the mount at that time.
+    /// The id of the mount's newest handle at that time.
     last_handle: u64,
 }
 
-/// A process that held a write lock of `fcntl` when its locks on a file ended.
+/// A process that held an `fcntl` write lock when it lost its locks on a file.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct BarredProcess {
     /// The locked file.
     pub(super) ino: Ino,
     /// The handle that took the last lock.
     pub(super) handle: HandleId,
-    /// The kernel's number for the owner of the lock.
+    /// The kernel's id for the lock's owner.
     pub(super) owner: u64,
-    /// 0 if the process is not in the PID namespace of the mount. Only requests with its `owner` fail then.
+    /// 0 if the process is outside the mount's PID namespace, in which case only requests with its `owner` fail.
     pub(super) pid: u32,
 }
 
@@ -86,13 +87,13 @@ pub(super) struct BarredProcess {
 struct Opened {
     ino: Ino,
     can_write: bool,
-    /// The loss that the handle still has to report.
+    /// The loss that the handle has yet to report.
     loss: Option<Loss>,
-    /// The bucket had no space for a write to the file, and the handle has not reported this.
+    /// Whether the bucket had no space for a write to the file, and the handle has not reported that yet.
     is_refused: bool,
-    /// A file lock that was taken through the handle has ended with a session.
+    /// Whether a file lock taken through this handle was lost with a session.
     has_ended_lock: bool,
-    /// For a directory, the place before which its listing ends.
+    /// For a directory, the position at which its listing ends (exclusive).
     listing_end: Option<u64>,
 }
 
@@ -136,7 +137,7 @@ impl Handles {
         table.lost_flocks.remove(&id);
     }
 
-    /// Notes that a file lock has ended with its session. Only a lock of `fcntl` has an owner.
+    /// Records that a file lock was lost with its session. Only `fcntl` locks have an owner.
     pub(super) fn on_lock_ended(&self, id: HandleId, owner: Option<u64>, pid: u32, is_writer: bool) {
         let Table { last, open, ended_ranges, .. } = &mut *self.0.lock();
         if let Some(opened) = open.get_mut(&id) {
@@ -146,7 +147,7 @@ impl Handles {
         }
     }
 
-    /// Notes that the lock of `flock` on a handle no longer excludes other mounts.
+    /// Records that a handle's `flock` lock no longer excludes other mounts.
     pub(super) fn on_flock_lost(&self, id: HandleId, path: &str) {
         let mut table = self.0.lock();
         if table.open.contains_key(&id) {
@@ -154,24 +155,24 @@ impl Handles {
         }
     }
 
-    /// A program has unlocked `flock` on a handle, so it no longer relies on that lock.
+    /// Records that an application has released a handle's `flock` lock, and so no longer relies on it.
     pub(super) fn on_flock_unlocked(&self, id: HandleId) {
         self.0.lock().lost_flocks.remove(&id);
     }
 
-    /// The paths of the files with a lost lock of `flock`.
+    /// The paths of the files with a lost `flock` lock.
     pub(super) fn lost_flocks(&self) -> BTreeSet<String> {
         self.0.lock().lost_flocks.values().cloned().collect()
     }
 
-    /// Lets the present handles of a file fail, as if each of them had lost a lock.
+    /// Makes a file's current handles fail, as if each of them had lost a lock.
     pub(super) fn fail_all(&self, ino: Ino) {
         for opened in self.0.lock().open.values_mut().filter(|opened| opened.ino == ino) {
             opened.has_ended_lock = true;
         }
     }
 
-    /// Lets all requests of a process fail until it closes the locked file.
+    /// Makes all of a process's requests fail until it closes the locked file.
     pub(super) fn bar(&self, process: BarredProcess) {
         let mut table = self.0.lock();
         if table.open.contains_key(&process.handle) {
@@ -179,40 +180,40 @@ impl Handles {
         }
     }
 
-    /// Ends the bar of a process that closes its locked file. `thread` closes a descriptor of `handle`.
+    /// Lifts the bar on a process that closes its locked file. `thread` is closing a descriptor for `handle`.
     pub(super) fn lift_bar(&self, ino: Ino, handle: HandleId, owner: u64, thread: u32) {
         self.0.lock().barred.retain(|barred| {
             let closes_file = barred.ino == ino && barred.owner == owner;
-            // The owner of `F_OFD_SETLK` is the open file, whose end the kernel reports only after `close`.
+            // An `F_OFD_SETLK` lock is owned by the open file, which the kernel only releases after `close`.
             let closes_handle = barred.handle == handle && is_thread_of(thread, barred.pid);
             !closes_file && !closes_handle
         });
     }
 
-    /// Fails if the process of a thread is barred. Only reads, writes and locks also name an `owner`.
+    /// Fails if a thread's process is barred. Only reads, writes and locks also supply an `owner`.
     ///
-    /// Call it within the operation, because the lock can end while a request waits for the next session.
+    /// Call this inside the operation, because the lock can be lost while a request is waiting for the next session.
     pub(super) fn check_not_barred(&self, thread: u32, owner: Option<u64>) -> Result<(), Errno> {
         let barred = self.0.lock().barred.clone();
         let is_caller = |barred: &BarredProcess| owner == Some(barred.owner) || is_thread_of(thread, barred.pid);
         if barred.iter().any(is_caller) { Err(Errno::IO) } else { Ok(()) }
     }
 
-    /// A process has closed a descriptor of a file, which gives up all its locks of `fcntl` on that file. Fails if
-    /// a write lock has ended before, because the store may lack the changes under it.
+    /// Called when a process closes a descriptor for a file, which releases all its `fcntl` locks on that file. Fails
+    /// if a write lock had already been lost, because the store may be missing the changes made under it.
     pub(super) fn on_close(&self, ino: Ino, owner: u64) -> Result<(), Errno> {
         let mut table = self.0.lock();
         let closed = table.ended_ranges.extract_if(.., |ended| (ended.ino, ended.owner) == (ino, owner));
         if closed.filter(|ended| ended.is_writer).count() > 0 { Err(Errno::IO) } else { Ok(()) }
     }
 
-    /// Fails if a lock that was taken through the handle has ended.
+    /// Fails if a lock taken through this handle has been lost.
     pub(super) fn check_own_locks(&self, id: HandleId) -> Result<(), Errno> {
         if self.0.lock().open.get(&id).is_some_and(|opened| opened.has_ended_lock) { Err(Errno::IO) } else { Ok(()) }
     }
 
-    /// Fails if a lock of the handle has ended, or a lock of this owner on the handle's file. An unknown owner
-    /// stands for each one whose lock has ended while the handle was open.
+    /// Fails if the handle has lost a lock, or if this owner has lost one on the handle's file. An unknown owner
+    /// matches any owner whose lock was lost while the handle was open.
     pub(super) fn check_locks(&self, id: HandleId, owner: Option<u64>) -> Result<(), Errno> {
         let table = self.0.lock();
         let Some(opened) = table.open.get(&id) else { return Ok(()) };
@@ -223,7 +224,7 @@ impl Handles {
         for ended in &table.ended_ranges {
             let may_be_owner = match owner {
                 Some(owner) => owner == ended.owner,
-                // Handles are numbered in order, so this tests whether the handle was open when the lock ended.
+                // Handles are numbered sequentially, so this tests whether the handle was open when the lock was lost.
                 None => id.0 <= ended.last_handle,
             };
             if ended.ino == opened.ino && may_be_owner {
@@ -233,15 +234,15 @@ impl Handles {
         Ok(())
     }
 
-    /// Fails if a lock of the caller's process on this file has ended. For changes that name no owner.
+    /// Fails if the caller's process has lost a lock on this file. Used for changes that do not identify an owner.
     pub(super) fn check_process(&self, ino: Ino, caller: Caller) -> Result<(), Errno> {
         let pids: Vec<u32> = self.0.lock().ended_ranges.iter().filter(|it| it.ino == ino).map(|it| it.pid).collect();
         let has_ended = pids.into_iter().any(|pid| is_thread_of(caller.pid, pid));
         if has_ended { Err(Errno::IO) } else { Ok(()) }
     }
 
-    /// Returns the place before which the listing of a directory ends. A listing that starts or
-    /// restarts ends before `next_place`, so it is finite even if its reader adds entries.
+    /// Returns the position at which a directory listing ends (exclusive). When a listing starts or restarts, its end
+    /// is fixed at `next_place`, so that it is finite even if its reader adds entries.
     pub(crate) fn listing_end(&self, id: HandleId, restarts: bool, next_place: u64) -> u64 {
         let mut table = self.0.lock();
         let Some(opened) = table.open.get_mut(&id) else { return next_place };
@@ -249,7 +250,7 @@ impl Handles {
         *opened.listing_end.get_or_insert(next_place)
     }
 
-    /// Notes that the store may lack changes of these files.
+    /// Records that the store may be missing changes to these files.
     pub(super) fn on_lost(&self, files: &HashSet<Ino>) {
         let mut table = self.0.lock();
         table.unreported.extend(files);
@@ -259,7 +260,7 @@ impl Handles {
         }
     }
 
-    /// Ends the reports for the whole mount. Files still report their losses to the programs that use them.
+    /// Stops the mount-wide reports. Individual files still report their losses to the applications that use them.
     pub(super) fn on_acknowledged(&self) {
         let mut table = self.0.lock();
         table.lost_flocks.clear();
@@ -271,7 +272,7 @@ impl Handles {
         }
     }
 
-    /// Notes that the bucket had no space for data of a file. The data is not lost.
+    /// Records that the bucket had no space for a file's data. The data is not lost.
     pub(crate) fn on_refused(&self, ino: Ino) {
         for opened in self.0.lock().open.values_mut().filter(|opened| opened.ino == ino && opened.can_write) {
             opened.is_refused = true;
@@ -294,8 +295,7 @@ impl Handles {
         Err(Errno::IO)
     }
 
-    /// The result of `close`: an error if the handle may have written lost changes and has not
-    /// reported them.
+    /// The result of `close`, which is an error if the handle may have written lost changes and has not reported them.
     pub(crate) fn check_close(&self, id: HandleId) -> Result<(), Errno> {
         let has_lost = |opened: &Opened| opened.can_write && opened.loss == Some(Loss::WhileOpen);
         if self.0.lock().open.get(&id).is_some_and(has_lost) { Err(Errno::IO) } else { Ok(()) }

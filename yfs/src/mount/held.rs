@@ -1,4 +1,4 @@
-//! Inodes that operations use, and the right to use them.
+//! Inodes in use by operations, and the guards that give access to them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,42 +15,42 @@ use crate::model::change::Token;
 use crate::model::inode::{Ino, Inode, Time};
 use crate::model::ranges::RangeLock;
 
-/// The lease ended, or the session was lost, before the operation changed anything. The operation can
-/// run again. Programs do not see this error.
+/// The lease expired or the session was lost before the operation changed anything, so it can be retried. Applications
+/// never see this error.
 pub(crate) const INTERRUPTED: Errno = Errno::CANCELED;
 
-/// A step has waited [`OPERATION_TIMEOUT`](crate::model::limits::OPERATION_TIMEOUT) for a lock or a server, before
-/// the operation changed anything. It runs again during an outage grace. Otherwise programs get `EIO`.
+/// A step waited [`OPERATION_TIMEOUT`](crate::model::limits::OPERATION_TIMEOUT) for a lock or a server, before the
+/// operation changed anything. It is retried during a grace period; otherwise, the application gets `EIO`.
 pub(crate) const TIMED_OUT: Errno = Errno::TIMEDOUT;
 
-/// An inode that this mount uses.
+/// An inode that this mount is using.
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(super) ino: Ino,
     pub(super) lock: Lock,
-    /// The cache belongs to one grant of the lock. An operation that lasts longer than the grant
-    /// keeps the old cache. Later operations get a new one.
+    /// The cache belongs to one grant of the lock. An operation that outlasts the grant keeps the old cache, while
+    /// later operations get a new one.
     pub(super) cache: Mutex<Option<Arc<Mutex<Cache>>>>,
-    /// The time of the last change that this mount has seen. It counts only while there is no cache.
+    /// The time of the last change that this mount has seen. It is only used while there is no cache.
     pub(super) seen_change: Mutex<Option<Time>>,
-    /// Held while the cache is loaded.
+    /// Held while the cache is being loaded.
     pub(super) loading: tokio::sync::Mutex<()>,
     /// The last record in the log that changes the inode.
     pub(super) last_record: AtomicU64,
-    /// The free locks that other mounts wait for, and when this mount first found each of them free.
+    /// The free locks that other mounts are waiting for, and when this mount first saw that each was free.
     unclaimed: Mutex<Vec<(RangeLock, Instant)>>,
-    /// Wakes the requests that wait for a file lock on this inode.
+    /// Wakes the requests that are waiting for a file lock on this inode.
     ranges_changed: Arc<Notify>,
 }
 
-/// The right to use an inode whose cache may not be loaded.
+/// Access to an inode whose cache may not be loaded yet.
 #[derive(Debug)]
 pub(super) struct Locked {
     pub(super) node: Arc<Node>,
     pub(super) guard: LockGuard,
 }
 
-/// The right to use an inode, and its cache. Dropping it allows other operations to use the inode.
+/// Access to an inode and its cache. Dropping it lets other operations use the inode.
 #[derive(Debug)]
 pub(crate) struct Held {
     node: Arc<Node>,
@@ -58,8 +58,8 @@ pub(crate) struct Held {
     cache: Arc<Mutex<Cache>>,
 }
 
-/// The cache of one grant, without the right to use it. Blocks from the store can be added to it at any time:
-/// it keeps those that have changed, and no operation uses it after another mount may have changed the file.
+/// One grant's cache, without the right to use it. Blocks from the store can be added at any time, because the cache
+/// keeps the blocks that have changed, and no operation uses it once another mount may have changed the file.
 #[derive(Debug)]
 pub(super) struct Grant {
     pub(super) ino: Ino,
@@ -83,7 +83,7 @@ impl Node {
         }
     }
 
-    /// Whether the store has all changes of the inode.
+    /// Whether the store has all changes to the inode.
     pub(super) fn is_written(&self, written: RecordNumber) -> bool {
         self.last_record.load(Ordering::Acquire) <= written
     }
@@ -94,7 +94,7 @@ impl Locked {
         self.guard.token().0
     }
 
-    /// Returns the inode with its cache if it is loaded.
+    /// Returns the inode with its cache, if that is loaded.
     pub(super) fn with_cache(self) -> Result<Held, Locked> {
         let cache = self.node.cache.lock().clone();
         match cache.filter(|cache| cache.lock().token == self.token()) {
@@ -117,7 +117,7 @@ impl Held {
         self.guard.token().0
     }
 
-    /// The cached state. Do not keep it across an await.
+    /// The cached state. Do not hold it across an await.
     pub(crate) fn cache(&self) -> MutexGuard<'_, Cache> {
         self.cache.lock()
     }
@@ -126,7 +126,7 @@ impl Held {
         self.node.unclaimed.lock()
     }
 
-    /// Gets a notification when this mount changes the file locks of the inode.
+    /// Notified when this mount changes the inode's file locks.
     pub(super) fn ranges_changed(&self) -> &Arc<Notify> {
         &self.node.ranges_changed
     }
@@ -139,8 +139,8 @@ impl Held {
         self.cache().inode.clone()
     }
 
-    /// Fails if the lock was lost. Call it after the last use of the cache. If it succeeds, the cached
-    /// state was current until then.
+    /// Fails if the lock was lost. Call this after the last use of the cache; if it succeeds, the cached state was
+    /// current up to that point.
     pub(crate) fn check(&self) -> Result<(), Errno> {
         if self.guard.is_valid() { Ok(()) } else { Err(INTERRUPTED) }
     }

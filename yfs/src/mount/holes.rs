@@ -14,7 +14,7 @@ use crate::model::inode::Ino;
 use crate::model::limits::BLOCK_BYTES;
 use crate::model::service::{Ask, StoreAnswer};
 
-/// The blocks of a file that are not holes.
+/// Which of a file's blocks are not holes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Filled {
     All,
@@ -29,8 +29,8 @@ impl Filled {
 }
 
 impl Cache {
-    /// Notes a change of the data or the size, before it is made. If `gap_end` is beyond the end of the file, the
-    /// change leaves the bytes between the two unwritten.
+    /// Call this before changing the data or the size. If `gap_end` is beyond the end of the file, the change leaves
+    /// the bytes in between unwritten.
     pub(super) fn on_data_change(&mut self, gap_end: u64) {
         let adds_hole = gap_end > self.inode.size.next_multiple_of(BLOCK_BYTES as u64);
         // In a file that has holes, any change can alter the number of filled blocks.
@@ -39,7 +39,7 @@ impl Cache {
         }
     }
 
-    /// Notes that the size changes without a write, before it does. A file that grows in this way can get a hole.
+    /// Call this before changing the size without a write. A file that grows this way can gain a hole.
     pub(super) fn on_resize(&mut self, new_size: u64) {
         self.on_data_change(new_size);
     }
@@ -51,11 +51,11 @@ impl Cache {
 }
 
 impl Session {
-    /// Size of a file without its holes, in bytes. Returns the whole size if the holes are not known for certain.
+    /// A file's size minus its holes, in bytes. Returns the full size if the holes are not known for certain.
     pub(super) async fn filled_bytes(&self, held: &Held) -> Result<u64, Errno> {
         let size = held.cache().inode.size;
-        // A mapping may have filled holes in pages that the kernel has not written yet. If these counted as holes, a
-        // program that copies the file would skip their data.
+        // A mapping may have filled holes in pages that the kernel has not written back yet. If these counted as holes,
+        // an application that copies the file would skip their data.
         let may_have_holes = held.cache().filled != Filled::All;
         if may_have_holes && self.pages.is_filled(held.ino()) && self.handles.has_writer(held.ino()) {
             return Ok(size);
@@ -74,8 +74,9 @@ impl Session {
         }
     }
 
-    /// The first offset from `offset` on that has data, or that is in a hole. The end of the file counts as a hole.
-    /// Like lseek(2), it fails with `NXIO` if `offset` is not in the file, or if no wanted data follows.
+    /// Finds the first offset at or after `offset` that has data, or that is in a hole. The end of the file counts as a
+    /// hole. Like lseek(2), this fails with `NXIO` if `offset` is outside the file, or if data is wanted and none
+    /// follows.
     pub(crate) async fn seek(&self, ino: Ino, offset: u64, wants_data: bool) -> Result<u64, Errno> {
         let held = self.hold(ino, Mode::Shared).await?;
         let size = held.cache().inode.size;
@@ -92,7 +93,7 @@ impl Session {
 
         let block = self.seek_block(&held, block_of(offset), wants_data).await?;
         held.check()?;
-        // The block can begin before `offset`, or behind the end of the file.
+        // The block can start before `offset`, or beyond the end of the file.
         let found = start_of(block.ok_or(Errno::NXIO)?).clamp(offset, size);
         if wants_data && found == size {
             return Err(Errno::NXIO);
@@ -100,19 +101,20 @@ impl Session {
         Ok(found)
     }
 
-    /// Asks the store for the first block from `from` on that has data, or that is a hole. `None` if no data follows.
+    /// Asks the store for the first block at or after `from` that has data, or that is a hole. Returns `None` if no
+    /// data follows.
     async fn seek_block(&self, held: &Held, mut from: u32, wants_data: bool) -> Result<Option<u32>, Errno> {
         loop {
             match self.fetch_stored(held, Ask::Seek { ino: held.ino(), from, wants_data }).await? {
                 StoreAnswer::Sought(block) => return Ok(block),
-                // The store limits its work for one request.
+                // The store limits how much work it does per request.
                 StoreAnswer::NotBefore(block) => from = block,
                 _ => return Err(Errno::IO),
             }
         }
     }
 
-    /// Asks about a held inode, after the store has all its changes.
+    /// Queries the store about a held inode, once the store has all its changes.
     pub(super) async fn fetch_stored(&self, held: &Held, ask: Ask) -> Result<StoreAnswer, Errno> {
         self.flush_file(held.ino()).await.map_err(|_| INTERRUPTED)?;
         self.fetch(held, ask).await

@@ -1,16 +1,17 @@
 //! Ends the session of a mount that cannot use the store while other mounts can.
 //!
-//! Such a mount cannot store its changes, so it cannot give up its locks. The lock service still
-//! renews its lease. But ending the session loses the changes, and that helps no other mount if the
-//! store is down for all. So the mounts tell each other through one lock:
+//! Such a mount cannot store its changes, so it cannot give up its locks, yet the lock service keeps renewing its
+//! lease. Ending the session loses the changes, though, and helps no other mount if the store is down for everyone. The
+//! mounts therefore signal each other through a lock:
 //!
-//! - A mount holds that lock in shared mode while it has waited long for an inode and reaches the store.
-//! - A mount that is stuck ends its session if the lock is in use for [`BLOCKING_MAX`].
+//! - A mount holds that lock in shared mode while it can reach the store but has been waiting a long time for an inode.
+//! - A stuck mount ends its session if the lock stays in use for [`BLOCKING_MAX`].
 //!
-//! Both use a second lock client without hooks, because the hooks of the first may all wait for the store.
+//! Both sides use a second lock client without hooks, because the first client's hooks may all be waiting for the
+//! store.
 //!
-//! A mount whose bytes still arrive is not stuck. It holds a second lock in shared mode, which lets the operations of
-//! the waiting mounts outlast their timeout.
+//! A mount whose data is still getting through is not stuck. It holds a second lock in shared mode, which lets
+//! operations on the waiting mounts continue past their timeout.
 
 use std::time::{Duration, Instant};
 
@@ -22,14 +23,14 @@ use super::session::Session;
 use crate::client::slow_traffic::SlowTraffic;
 use crate::model::change::Command;
 
-/// Pause between two checks.
+/// Interval between checks.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Time without progress at the store after which a mount counts as stuck.
+/// How long a mount can go without progress at the store before it counts as stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
-/// Longest time for which a stuck mount lets other mounts wait.
+/// How long a stuck mount may keep other mounts waiting.
 const BLOCKING_MAX: Duration = Duration::from_secs(10);
-/// Longest time for which the lock stays in use after its holder has lost the store or died. It is the
-/// timeout of a probe and the lease of the second client, and must be well below [`BLOCKING_MAX`].
+/// How long the lock can stay in use after its holder has lost the store or died. This is both the probe timeout and
+/// the second client's lease, and must be well below [`BLOCKING_MAX`].
 const EVIDENCE_FOR: Duration = Duration::from_secs(6);
 
 /// Resolves when this mount has blocked other mounts for too long.
@@ -59,8 +60,8 @@ pub(super) async fn blocks_others(session: &Session, settings: &MountSettings) {
     }
 }
 
-/// Shows other mounts that this one waits for them although it reaches the store. Also finds out when
-/// a silent store is back, and whether another mount makes progress on a slow link.
+/// Signals to other mounts that this one is waiting for them even though it can reach the store. Also detects when an
+/// unresponsive store is back, and whether another mount is making progress on a slow link.
 pub(super) async fn show_waits(session: &Session, settings: &MountSettings, other_links: &SlowTraffic) -> ! {
     let mut client = None;
     let mut guard = None::<LockGuard>;
@@ -86,7 +87,7 @@ pub(super) async fn show_waits(session: &Session, settings: &MountSettings, othe
             continue;
         }
 
-        // The second lock is in use while a mount makes progress on a slow link: see `show_slow_link`.
+        // The second lock is in use while a mount is making progress on a slow link; see `show_slow_link`.
         if let Some(client) = &client {
             let is_in_use = matches!(client.try_acquire(slow_lock_name(session), Mode::Exclusive).await, Ok(None));
             if is_in_use {
@@ -96,9 +97,10 @@ pub(super) async fn show_waits(session: &Session, settings: &MountSettings, othe
     }
 }
 
-/// Whether an operation has waited long for a lock, although the store and the bucket answer this mount.
+/// Whether an operation has been waiting a long time for a lock, even though the store and the bucket are responding.
 ///
-/// It also probes a silent store if no operation waits, because only an answer ends the recorded silence.
+/// This also probes an unresponsive store when no operation is waiting, because only a response resets the recorded
+/// silence.
 async fn is_blocked_only_by_mounts(session: &Session) -> bool {
     let needs_probe = session.has_long_waits() || !session.store.silent_for().is_zero();
     if !needs_probe {
@@ -111,11 +113,11 @@ async fn is_blocked_only_by_mounts(session: &Session) -> bool {
         return false;
     }
 
-    // A mount of an older version is also stuck if the bucket is down. It must then keep its changes.
+    // A mount running an older version is also stuck if the bucket is down, in which case it must keep its changes.
     matches!(timeout(EVIDENCE_FOR, session.copies.check_bucket()).await, Ok(Ok(())))
 }
 
-/// Shows other mounts that this one makes progress on a slow link.
+/// Signals to other mounts that this one is making progress on a slow link.
 pub(super) async fn show_slow_link(session: &Session) -> ! {
     let mut guard = None::<LockGuard>;
     loop {

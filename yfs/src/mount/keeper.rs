@@ -1,8 +1,8 @@
-//! Keeps a mount alive over several sessions.
+//! Keeps a mount alive across sessions.
 //!
-//! A session ends if the mount was cut off from the lock service for longer than its lease, if the
-//! store refused one of its changes, or if the mount cannot use the store and blocks other mounts. The
-//! mount then drops its caches, opens a new session, and replays its log: see `replay.rs`.
+//! A session ends if the mount is cut off from the lock service for longer than its lease, if the store rejects one of
+//! its changes, or if the mount cannot use the store and is blocking other mounts. The mount then drops its caches,
+//! opens a new session, and replays its log; see `replay.rs`.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -36,18 +36,18 @@ use crate::model::change::{Command, Done, Join, Place};
 use crate::model::inode::Time;
 use crate::model::limits::{OPERATION_TIMEOUT, REFRESH_INTERVAL};
 
-/// Longest wait for a lock server's first answer. All are asked at the same time.
+/// Timeout for a lock server's first response. All servers are queried concurrently.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause after a failed attempt to open a session.
+/// Delay after a failed attempt to open a session.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Interval in which the mount looks for inodes that are not in use any more.
+/// How often the mount looks for inodes that are no longer in use.
 const EXPIRE_INTERVAL: Duration = Duration::from_secs(1);
-/// Longest wait for the store when a mount removes itself at its end. After it, another mount does this.
+/// How long a stopping mount waits for the store to remove it. After that, it leaves the removal to another mount.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longest time for which a mount tidies files at its end.
+/// How long a stopping mount may spend tidying files.
 const TIDYING_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Settings of a mount.
+/// A mount's settings.
 #[derive(Clone, Debug)]
 pub(crate) struct MountSettings {
     /// Addresses of the lock servers.
@@ -60,14 +60,14 @@ pub(crate) struct MountSettings {
     pub(crate) store_tls: Option<Tls>,
     pub(crate) credentials: Option<Credentials>,
     pub(crate) lease: Duration,
-    /// Longest wait of an operation, if it exceeds [`OPERATION_TIMEOUT`].
+    /// How long an operation may wait, if this exceeds [`OPERATION_TIMEOUT`].
     pub(crate) outage_grace: Duration,
     pub(crate) on_loss: OnLoss,
     pub(crate) place: Place,
 }
 
 impl MountSettings {
-    /// The settings of a client of the lock servers.
+    /// Returns the settings for a lock client.
     pub(super) fn lock_client(&self) -> Builder {
         let builder = LockClient::builder(self.locks.iter().map(ToString::to_string));
         let builder = builder.name(format!("yfs {}", self.place.directory)).lease(self.lease);
@@ -75,7 +75,7 @@ impl MountSettings {
     }
 }
 
-/// Why no session was opened.
+/// Why a session could not be opened.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OpenError {
     #[error("no store addresses; pass --store or set YFS_STORE")]
@@ -90,7 +90,7 @@ pub(crate) enum OpenError {
     NoMember(String),
     #[error("{0}")]
     Bucket(String),
-    /// Another attempt cannot succeed.
+    /// Retrying cannot succeed.
     #[error("{0}")]
     BucketSettings(String),
     #[error("the store was restored or recreated, and now contains a different file system; unmount and mount again")]
@@ -113,37 +113,37 @@ pub(crate) struct Mount {
     pub(super) open_files: Arc<OpenFiles>,
     pub(super) losses: Arc<Losses>,
     pub(super) lock_owners: Arc<Mutex<Owners>>,
-    /// Lock it before `lock_owners`.
+    /// Lock this before `lock_owners`.
     pub(super) lock_list: Mutex<LockList>,
     pub(super) releases: Releases,
-    /// The files that the next serving session has to take back.
+    /// The files that the next active session has to reclaim.
     pub(super) suspended: Mutex<Option<Suspended>>,
-    /// The session whose log has the changes that the store may lack. It may have ended.
+    /// The session whose log holds the changes that the store may be missing. It may have ended.
     pub(super) latest: Mutex<Option<Arc<Session>>>,
-    /// The mount is about to stop, so operations get no outage grace.
+    /// Set when the mount is about to stop, so that operations get no grace period.
     pub(super) is_stopping: AtomicBool,
-    /// The store has another file system, so no operation waits for the next session.
+    /// Set if the store now holds a different file system, so that operations do not wait for the next session.
     pub(super) has_other_store: AtomicBool,
-    /// The last flush has begun, so no session may serve again.
+    /// Set once the final flush has started, after which no session may become active.
     is_closed: AtomicBool,
-    /// The present session. `None` between two sessions and during a replay.
+    /// The current session, or `None` between sessions and during a replay.
     pub(super) current: watch::Sender<Option<Arc<Session>>>,
-    /// When the last operation failed because of its timeout.
+    /// When an operation last timed out.
     pub(super) timed_out: Mutex<Option<Instant>>,
-    /// The progress of other mounts on slow links, as seen during waits for inodes.
+    /// The progress of other mounts on slow links, as observed while waiting for inodes.
     pub(super) other_links: SlowTraffic,
     /// The task that writes the log and opens new sessions.
     keeper: OnceLock<AbortHandle>,
-    /// The cluster of the store in the first session.
+    /// The store's cluster id in the first session.
     cluster: OnceLock<u128>,
 }
 
 /// A new session.
 struct Opened {
     session: Arc<Session>,
-    /// The lock service lets a dead session be recovered only if that session has an exclusive lock.
+    /// An exclusive lock, without which the lock service would not let this session be recovered if it died.
     sign: LockGuard,
-    /// The lock service has ended the session.
+    /// Notified when the lock service ends the session.
     lost: Arc<Notify>,
 }
 
@@ -189,8 +189,7 @@ impl Mount {
         Ok(mount)
     }
 
-    /// Writes everything to the store and ends the session. Call it after the file system was
-    /// unmounted.
+    /// Writes everything to the store and ends the session. Call this after the file system has been unmounted.
     pub(crate) async fn stop(&self) -> Result<(), String> {
         self.end_grace();
         self.lock_list.lock().close();
@@ -218,10 +217,10 @@ impl Mount {
         }
     }
 
-    /// Flushes the log, removes the mount from the store, and ends the session with the lock service. No session serves
-    /// afterwards. Returns an error if the store may lack changes.
+    /// Flushes the log, removes the mount from the store, and ends the lock service session. No session becomes active
+    /// afterwards. Fails if the store may be missing changes.
     async fn close_session(&self) -> Result<(), String> {
-        // The lock of `current` orders this with the check in `serve`.
+        // The lock on `current` orders this with the check in `serve`.
         self.is_closed.store(true, Ordering::Relaxed);
         self.current.send_replace(None);
         let latest = self.latest.lock().clone();
@@ -232,16 +231,16 @@ impl Mount {
 
         self.open_files.set_log(None);
         let flushed = session.log.flush_all().await;
-        // Tidying only moves data, so its timeout loses nothing.
+        // Tidying only moves data, so nothing is lost if it times out.
         timeout(TIDYING_TIMEOUT, session.tidy_all().boxed()).await.unwrap_or_default();
-        // The keeper writes the log, so it has to run until here.
+        // The keeper writes the log, so it has to keep running until this point.
         if let Some(keeper) = self.keeper.get() {
             keeper.abort();
         }
 
-        // No other mount recovers a closed session. So it is closed only if the store has removed the mount.
+        // No other mount recovers a closed session, so only close it if the store has removed the mount.
         let is_removed = matches!(timeout(REMOVAL_TIMEOUT, self.store.execute(&session.removal())).await, Ok(Ok(_)));
-        // The usual hook would wait for the log, which no task writes from here on.
+        // The usual hook would wait for the log, which no task is writing any more.
         session.locks.on_revoke(async |_| Ok(()));
         let has_closed = if is_removed { session.locks.close().await.is_ok() } else { false };
         if !has_closed {
@@ -252,7 +251,7 @@ impl Mount {
             drop(session.locks.abandon_now().await);
         }
 
-        // An operation that waited for a lock can have made a change after the flush.
+        // An operation that was waiting for a lock may have made a change after the flush.
         let has_lost_changes = flushed.is_err() || session.log.has_changes_of_programs();
         if has_lost_changes {
             return Err("the mount lost its session before they were saved".to_owned());
@@ -260,8 +259,7 @@ impl Mount {
         Ok(())
     }
 
-    /// Runs the background tasks of a session until it ends, and then does the same with a new session. It never
-    /// returns.
+    /// Runs a session's background tasks until it ends, and then repeats with a new session. Never returns.
     async fn keep(self: Arc<Self>, mut opened: Opened) {
         loop {
             let Opened { session, sign, lost } = opened;
@@ -283,7 +281,7 @@ impl Mount {
             self.kernel.suspend();
             tracing::error!("this mount has lost its session ({reason}); reconnecting automatically");
             session.log.fail(reason);
-            // `abandon_now` lets another mount recover the session at once.
+            // `abandon_now` lets another mount recover the session immediately.
             drop(session.locks.abandon_now().await);
             drop(self.store.execute(&session.removal()).await);
 
@@ -291,7 +289,7 @@ impl Mount {
         }
     }
 
-    /// Opens the session after `ended`, and retries until that succeeds.
+    /// Opens the session that follows `ended`, retrying until it succeeds.
     async fn reopen(&self, ended: &Session) -> Opened {
         loop {
             match self.open().await {
@@ -311,16 +309,16 @@ impl Mount {
                 }
             }
             sleep(RETRY_PAUSE).await;
-            // The members of the store may have changed.
+            // The store's members may have changed.
             drop(self.copies.refresh().await);
         }
     }
 
-    /// Replays the changes of the earlier session, and then lets operations use this one.
+    /// Replays the previous session's changes, and then lets operations use this one.
     async fn serve(&self, session: &Arc<Session>) -> ! {
         let is_first = self.latest.lock().is_none();
         self.take_over(session).await;
-        // A lock of this session would be newer than those of the replayed records.
+        // A lock acquired by this session would be newer than those of the replayed records.
         if session.log.flush_all().await.is_err() {
             std::future::pending::<()>().await;
         }
@@ -340,7 +338,7 @@ impl Mount {
         session.keep_tidy().await
     }
 
-    /// Updates the free and the used space regularly, and keeps the lock of [`Opened::sign`] in use.
+    /// Periodically updates the free and used space, and keeps the [`Opened::sign`] lock held.
     async fn refresh(&self, session: &Session, sign: LockGuard) -> ! {
         let name = sign.name().clone();
         let mut sign = Some(sign);
@@ -365,24 +363,24 @@ impl Mount {
         }
     }
 
-    /// Opens a session with the lock service, and adds it to the store as a new mount. The session does not serve yet.
+    /// Opens a session with the lock service, and adds it to the store as a new mount. The session is not active yet.
     async fn open(&self) -> Result<Opened, OpenError> {
         let MountSettings { locks, locks_tls: tls, place, .. } = &self.settings;
-        // `copies`, the client for file data, tracks the members of the store. They may have changed.
+        // `copies`, the client for file data, tracks the store's members, which may have changed.
         self.store.set_members(self.copies.members());
         let cluster = self.store.cluster().await?;
-        // The store must stay the same, because the kernel still has inode numbers of the first file system.
+        // The store must stay the same, because the kernel still has inode numbers from the first file system.
         let first_cluster = *self.cluster.get_or_init(|| cluster);
         if cluster != first_cluster {
             return Err(OpenError::OtherStore);
         }
-        // Several file systems can share the lock service, so the names of the locks contain a part of the store's id.
+        // Several file systems can share a lock service, so lock names include part of the store's id.
         let prefix = format!("yfs-{:08x}", cluster >> 96);
 
-        // A store can keep its file data in a bucket of an object store instead of on its members.
+        // A store can keep its file data in an object storage bucket instead of on its members.
         let has_bucket =
             self.copies.use_bucket(self.settings.credentials.as_ref()).map_err(OpenError::BucketSettings)?;
-        // Only the start checks the bucket. A later session must also open during an outage of the bucket.
+        // The bucket is only checked at startup, because later sessions must be able to open while it is down.
         let is_first_session = self.keeper.get().is_none();
         if is_first_session {
             self.copies.check_bucket().await.map_err(OpenError::Bucket)?;
@@ -394,20 +392,20 @@ impl Mount {
         let notify = Arc::clone(&lost);
         client.on_lost(move || notify.notify_one());
         let session = client.session().0;
-        // Other mounts recover a dead session only if it has an exclusive lock. The lock `sign` ensures that. It comes
-        // before the join, or a crash could leave the mount in the store for ever.
+        // Other mounts only recover a dead session if it holds an exclusive lock, which `sign` ensures. Acquire it
+        // before joining, or a crash could leave the mount in the store forever.
         let sign =
             client.acquire_timeout(format!("{prefix}/session-{session}"), Mode::Exclusive, OPERATION_TIMEOUT).await?;
 
         let join = Join { locks: lock_cluster, session, place: place.clone(), time: Time::now() };
-        // A store with a bucket refuses a plain `Join`, which keeps out versions that cannot use the bucket.
+        // A store with a bucket rejects a plain `Join`, which keeps out versions that cannot use the bucket.
         let join = if has_bucket { Command::JoinWithBucket(join) } else { Command::Join(join) };
         let mount = match self.store.execute(&join).await {
             Ok(Done::Joined(mount)) => mount,
             Err(refused @ StoreError::Refused(_)) => return Err(refused.into()),
             other => {
-                // Unlike after a refusal, the store may have added the mount. Abandoning the session lets another mount
-                // remove it at once. If that call fails, the end of the lease has the same effect.
+                // Unlike after a rejection, the store may have added the mount. Abandoning the session lets another
+                // mount remove it immediately. If that call fails, the lease expiring has the same effect.
                 drop(client.abandon_now().await);
                 return Err(match other {
                     Err(error) => error.into(),
@@ -416,8 +414,8 @@ impl Mount {
             }
         };
         if !self.copies.has_database() {
-            // A new store gets its database with the first command, which may have been this join. If the request
-            // fails, `Mount::refresh` repeats it later.
+            // A new store gets its database with its first command, which may have been this join. If this request
+            // fails, `Mount::refresh` retries it later.
             drop(self.copies.refresh().await);
         }
 
@@ -426,8 +424,8 @@ impl Mount {
         Ok(Opened { session, sign, lost })
     }
 
-    /// The settings of a lock client that *recovers* the dead sessions of other mounts: it removes such a mount from
-    /// the store before the lock service frees its exclusive locks (Y3).
+    /// Returns the settings for a lock client that recovers other mounts' dead sessions, by removing each dead mount
+    /// from the store before the lock service frees its exclusive locks (Y3).
     fn recovering_client(&self, group: &str, lock_cluster: u128) -> Builder {
         let store = Arc::clone(&self.store);
         self.settings.lock_client().recovery_group(group, move |dead| {
@@ -438,7 +436,8 @@ impl Mount {
     }
 }
 
-/// Makes the session note whether its lease has ended, and store an inode's changes before another mount gets its lock.
+/// Installs hooks that record whether the lease has expired, and that store an inode's changes before another mount
+/// gets its lock.
 fn set_hooks(session: &Arc<Session>) {
     let [suspended, resumed] = [(); 2].map(|()| Arc::clone(&session.is_suspended));
     session.locks.on_suspend(move || suspended.store(true, Ordering::Relaxed));
@@ -455,7 +454,7 @@ fn set_hooks(session: &Arc<Session>) {
     });
 }
 
-/// The id of the lock servers' cluster.
+/// Returns the lock cluster's id.
 async fn lock_cluster(endpoints: &[Endpoint], tls: Option<&Tls>) -> Result<u128, OpenError> {
     if endpoints.is_empty() {
         return Err(OpenError::NoLocks("no addresses were given".into()));

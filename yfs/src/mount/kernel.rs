@@ -1,7 +1,6 @@
-//! Chooses the operation for each request of the kernel. `serving.rs` runs it.
+//! Maps each kernel request to an operation, which `serving.rs` then runs.
 //!
-//! An operation runs in a *session* of the mount with the lock service. If that session ends, the mount opens a new
-//! one.
+//! An operation runs within the mount's session with the lock service. If that session ends, the mount opens a new one.
 
 use std::ffi::OsStr;
 use std::io;
@@ -37,14 +36,13 @@ use super::session::{Session, can_write};
 use crate::model::inode::Extra;
 use crate::model::ranges::Kind;
 
-/// Largest write of the kernel in bytes.
+/// Maximum size of a write from the kernel, in bytes.
 const WRITE_MAX_BYTES: u32 = 1 << 20;
 
 impl Filesystem for FileSystem {
     fn init(&mut self, _: &Request, config: &mut KernelConfig) -> io::Result<()> {
         let locks = InitFlags::FUSE_FLOCK_LOCKS | InitFlags::FUSE_POSIX_LOCKS;
-        // Without `FUSE_DIRECT_IO_ALLOW_MMAP`, programs cannot map files with `MAP_SHARED`. Linux has it
-        // since 6.6.
+        // Without `FUSE_DIRECT_IO_ALLOW_MMAP`, which was added in Linux 6.6, applications cannot use `MAP_SHARED`.
         for flag in [InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP, InitFlags::FUSE_PARALLEL_DIROPS, locks] {
             if let Err(missing) = config.add_capabilities(flag) {
                 tracing::info!(
@@ -54,8 +52,8 @@ impl Filesystem for FileSystem {
                 );
             }
         }
-        // With this feature, the parts of one large asynchronous write arrive at once, so an append could store them in
-        // the wrong order.
+        // With this feature, the parts of a large asynchronous write arrive concurrently, so an append could store them
+        // in the wrong order.
         config.remove_capabilities(InitFlags::FUSE_ASYNC_DIO);
         // The error contains the nearest value that the kernel accepts.
         let is_set = config.set_max_write(WRITE_MAX_BYTES).or_else(|accepted| config.set_max_write(accepted));
@@ -153,7 +151,7 @@ impl Filesystem for FileSystem {
             fuser::FileType::Socket => FileType::Socket,
             fuser::FileType::CharDevice => FileType::CharacterDevice,
             fuser::FileType::BlockDevice => FileType::BlockDevice,
-            // The kernel creates these with requests of their own.
+            // The kernel has separate requests for creating these.
             fuser::FileType::Directory | fuser::FileType::Symlink => return reply.error(fuser::Errno::EINVAL),
         };
         self.make(request, parent, name, New { device, ..new(request, kind, mode) }, reply);
@@ -302,10 +300,10 @@ impl Filesystem for FileSystem {
         });
     }
 
-    /// Writes data to a file, and replies with its length. A synchronous write also waits until the store has it.
+    /// Writes data to a file, and replies with its length. A synchronous write also waits until the store has the data.
     ///
-    /// The request is either the `write` of a program, or a *write-back*, in which the kernel writes the changed pages
-    /// of a memory mapping. `owner` is the kernel's id for the writer as a holder of file locks.
+    /// The request is either an application's `write`, or a write-back of a memory mapping's dirty pages by the kernel.
+    /// `owner` is the kernel's id for the writer as a holder of file locks.
     fn write(
         &self,
         request: &Request,
@@ -325,26 +323,26 @@ impl Filesystem for FileSystem {
         let is_write_back = writer == Writer::Mapping;
         let start = start_of_write(writer, flags, offset);
 
-        // A write-back has no calling thread. Until its answer, the kernel cannot drop the file's pages. It is
-        // registered so that a release of the inode's lock, which it may need, does not wait for that drop.
+        // A write-back has no calling thread, and the kernel cannot drop the file's pages until we reply. Register it,
+        // so that a release of the inode's lock, which it may need, does not wait for that drop.
         let (thread, page_request) =
             if is_write_back { (KERNEL, Some(self.mount.pages.on_request(file))) } else { (request.pid(), None) };
-        // With direct I/O, the kernel only passes the flags and sends no `fsync`. `O_SYNC` includes the bit `O_DSYNC`.
-        // `Changes::All` stands for the mount option `sync`.
+        // With direct I/O, the kernel only passes the flags and sends no `fsync`. `O_SYNC` includes the `O_DSYNC` bit,
+        // and `Changes::All` corresponds to the `sync` mount option.
         let is_synchronous = flags.0 & libc::O_DSYNC != 0 || self.is_synchronous(Changes::All);
         let data = Bytes::copy_from_slice(data);
 
         self.answer(thread, reply, async move |mount| {
             // This moves the registration into the task. `data` is borrowed, because `write` runs again in the next
-            // session if the present one ends.
+            // session if the current one ends.
             let data = &data;
             let _page_request = page_request;
             let write = |session: Arc<Session>| async move {
-                // These checks refuse data that relies on a file lock or on pages that were lost with a session.
+                // These checks reject data that relies on a file lock or on pages that were lost with a session.
                 if is_write_back {
                     session.check_write_back(file, handle).await?;
                 } else {
-                    // A process that has lost a write lock of `fcntl` is barred from all files of the mount.
+                    // A process that has lost an `fcntl` write lock is barred from all files on the mount.
                     session.handles.check_not_barred(thread, owner)?;
                 }
                 session.handles.check_locks(handle, owner)?;
@@ -355,8 +353,8 @@ impl Filesystem for FileSystem {
                 Ok(())
             };
 
-            // The kernel does not repeat a failed write-back. So it may get a grace period, which is a longer timeout
-            // during an outage, and its failure is recorded as lost data. `STALE` is no loss, because the file is gone.
+            // The kernel does not retry a failed write-back, so it may get a grace period (a longer timeout during an
+            // outage), and its failure is recorded as lost data. `STALE` is not a loss, because the file is gone.
             let grace = if is_write_back { mount.grace_of_pages(file) } else { Duration::ZERO };
             let written = mount.run_with_grace(grace, write).await;
             if let Err(error) = written {
@@ -383,7 +381,8 @@ impl Filesystem for FileSystem {
         let thread = request.pid();
         self.answer(thread, reply, async move |mount| {
             mount.sync(thread, ino(number), HandleId(handle.0)).await?;
-            // A synchronous write does not report this, because a write that fails with `NOSPC` has no effect.
+            // A synchronous write does not report this, because a write that fails with `NOSPC` must have had no
+            // effect.
             mount.handles.report_refusal(HandleId(handle.0))
         });
     }
@@ -440,7 +439,7 @@ impl Filesystem for FileSystem {
         _: bool,
         reply: ReplyEmpty,
     ) {
-        // This file system does not check access control lists, so it refuses to store them.
+        // This file system does not enforce access control lists, so it refuses to store them.
         if name.as_bytes().starts_with(b"system.") {
             return reply.error(fuser::Errno::EOPNOTSUPP);
         }
@@ -583,9 +582,9 @@ fn writer_of(request: &Request, how: WriteFlags) -> Writer {
     }
 }
 
-/// Where a write begins. An append ignores `offset`, because the kernel computes it from a size that may be old.
+/// Where a write begins. An append ignores `offset`, because the kernel computes it from a size that may be stale.
 fn start_of_write(writer: Writer, flags: OpenFlags, offset: u64) -> Start {
-    // Pages of mapped files have their own offset even if the file was opened for appending.
+    // A mapping's pages have their own offset, even if the file was opened for appending.
     let appends = flags.0 & libc::O_APPEND != 0 && writer != Writer::Mapping;
     if appends { Start::End } else { Start::At(offset) }
 }

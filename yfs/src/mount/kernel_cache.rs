@@ -1,17 +1,16 @@
-//! The attributes that the kernel keeps.
+//! The kernel's attribute cache.
 //!
-//! To resolve a path, the kernel asks for each name, and needs the attributes of each inode on the
-//! path. It gets them with the name and keeps them until the next tick of its clock. Otherwise it
-//! would send twice as many requests. Programs that have the inode open can see these attributes
-//! too, so they must stay right:
+//! To resolve a path, the kernel looks up each name, and needs the attributes of each inode along the way. It receives
+//! them with the lookup and caches them until its next clock tick, because it would otherwise send twice as many
+//! requests. Applications that have the inode open can see these attributes too, so they must stay correct:
 //!
-//! - **K1.** The kernel gets attributes only while the mount holds the lock of the inode.
-//! - **K2.** The kernel forgets them before an operation that has changed the inode is answered, and
-//!   before the mount gives up the lock. It then also ignores the answers to its earlier requests.
+//! - **K1.** The kernel only receives attributes while the mount holds the inode's lock.
+//! - **K2.** The kernel forgets them before the mount replies to an operation that changed the inode, and before the
+//!   mount gives up the lock. It then also ignores the replies to its earlier requests.
 //!
-//! When the mount tells the kernel to forget attributes, the answer with them may still be under
-//! way. If the kernel does not know the inode yet, it forgets nothing. So the mount counts the
-//! references that it has given to the kernel, and repeats the request while there are any.
+//! When the mount tells the kernel to forget attributes, the reply that carries them may still be in flight, and if the
+//! kernel does not know the inode yet, it forgets nothing. The mount therefore counts the references that it has given
+//! to the kernel, and retries the invalidation as long as there are any.
 //!
 //! Names are not cached, because invalidating one can wait for a request that itself waits for the lock.
 //! `FUSE_NOTIFY_INC_EPOCH` does not wait, but makes open files appear deleted, and unmounts whatever is mounted on a
@@ -29,16 +28,15 @@ use rustix::io::Errno;
 use super::lookups::Lookups;
 use crate::model::inode::{Ino, Inode};
 
-/// How long the kernel keeps attributes. It rounds this up to the next tick of its clock. In debug
-/// builds the time is long, so that tests notice attributes that the kernel should have forgotten.
+/// How long the kernel caches attributes, which it rounds up to its next clock tick. Debug builds use a long time, so
+/// that tests notice attributes that the kernel should have forgotten.
 const KEPT: Duration = if cfg!(debug_assertions) { Duration::from_secs(1) } else { Duration::from_nanos(1) };
-/// Pause before the kernel is asked again.
+/// Delay before asking the kernel again.
 const PAUSE: Duration = Duration::from_micros(20);
-/// Longest wait until the kernel has processed an answer.
+/// How long to wait for the kernel to process a reply.
 const PROCESSED_MAX: Duration = Duration::from_secs(1);
 
-/// Tells the kernel to forget the attributes of an inode. Fails with `NOENT` if it does not have
-/// the inode.
+/// Tells the kernel to forget an inode's attributes. Fails with `NOENT` if it does not have the inode.
 type Notify = Box<dyn Fn(Ino) -> Result<(), Errno> + Send + Sync>;
 
 /// What the kernel knows about inodes.
@@ -52,35 +50,35 @@ pub(crate) struct KernelCache {
 #[derive(Debug, Default)]
 struct Known {
     inodes: HashMap<Ino, Lent>,
-    /// The kernel gets no attributes, because the session of the mount has ended.
+    /// Whether attributes are being withheld from the kernel because the mount's session has ended.
     is_suspended: bool,
 }
 
 #[derive(Debug, Default)]
 struct Lent {
-    /// Answers that named the inode, and that the kernel has not forgotten.
+    /// Number of replies that referred to the inode, and that the kernel has not forgotten.
     references: u64,
     has_attributes: bool,
 }
 
-/// The state of an inode, as the kernel gets it.
+/// An inode's state, as passed to the kernel.
 #[derive(Debug)]
 pub(crate) struct Attributes {
     pub(crate) ino: Ino,
     pub(crate) inode: Inode,
-    /// Size without holes.
+    /// The size, excluding holes.
     pub(crate) filled_bytes: u64,
-    /// How long the kernel may keep it.
+    /// How long the kernel may cache it.
     pub(crate) valid_for: Duration,
 }
 
 impl KernelCache {
-    /// Sets the device of the mount. Before this, the kernel keeps nothing.
+    /// Sets the mount's FUSE device. Until this is called, the kernel caches nothing.
     pub(crate) fn connect(&self, device: OwnedFd) {
         drop(self.notify.set(Box::new(move |ino| invalidate(&device, ino, Invalidation::OnlyAttributes))));
     }
 
-    /// The kernel is about to get an answer that names this inode.
+    /// Records that the kernel is about to receive a reply that refers to this inode.
     pub(crate) fn refer(&self, ino: Ino) {
         self.known.lock().inodes.entry(ino).or_default().references += 1;
     }
@@ -90,7 +88,7 @@ impl KernelCache {
         self.known.lock().inodes.get(&ino).is_some_and(|lent| lent.references > 0)
     }
 
-    /// The kernel has forgotten answers that named this inode.
+    /// Records that the kernel has dropped some of its references to this inode.
     pub(crate) fn forget(&self, ino: Ino, references: u64) {
         let mut known = self.known.lock();
         if let Some(lent) = known.inodes.get_mut(&ino) {
@@ -101,8 +99,8 @@ impl KernelCache {
         }
     }
 
-    /// The kernel is about to get the attributes of an inode that the caller holds (K1). Returns
-    /// how long it may keep them.
+    /// Records that the kernel is about to receive the attributes of an inode that the caller holds (K1). Returns how
+    /// long it may cache them.
     pub(crate) fn lend(&self, ino: Ino) -> Duration {
         let mut known = self.known.lock();
         if known.is_suspended || self.notify.get().is_none() || self.lookups.was_refused_in(ino) {
@@ -112,7 +110,7 @@ impl KernelCache {
         KEPT
     }
 
-    /// Lets the kernel forget the attributes of an inode that no other operation can use (K2).
+    /// Makes the kernel forget the attributes of an inode that no other operation can use (K2).
     pub(crate) fn reclaim(&self, ino: Ino) {
         let began = Instant::now();
         while !self.try_reclaim(ino) {
@@ -123,7 +121,7 @@ impl KernelCache {
         }
     }
 
-    /// Returns false if the kernel may still get the attributes from an answer.
+    /// Returns false if the kernel may still receive the attributes in a reply.
     fn try_reclaim(&self, ino: Ino) -> bool {
         let mut known = self.known.lock();
         let Some(lent) = known.inodes.get_mut(&ino).filter(|lent| lent.has_attributes) else { return true };
@@ -132,7 +130,7 @@ impl KernelCache {
         !lent.has_attributes
     }
 
-    /// The session of the mount has ended, so it will lose all locks.
+    /// Called when the mount's session has ended, which means that it will lose all its locks.
     pub(crate) fn suspend(&self) {
         let lent: Vec<Ino> = {
             let mut known = self.known.lock();
@@ -142,7 +140,7 @@ impl KernelCache {
         lent.into_iter().for_each(|ino| self.reclaim(ino));
     }
 
-    /// The mount has a new session.
+    /// Called when the mount has a new session.
     pub(crate) fn resume(&self) {
         self.known.lock().is_suspended = false;
     }
@@ -158,16 +156,16 @@ impl fmt::Debug for KernelCache {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Invalidation {
     OnlyAttributes = -1,
-    /// The kernel may wait for operations on the inode: see `page_cache.rs`.
+    /// The kernel may wait for operations on the inode; see `page_cache.rs`.
     WithPages = 0,
 }
 
-/// Sends `FUSE_NOTIFY_INVAL_INODE` of `linux/fuse.h`. fuser does not report whether the kernel has
-/// the inode.
+/// Sends `FUSE_NOTIFY_INVAL_INODE` (see `linux/fuse.h`) directly, as fuser does not report whether the kernel has the
+/// inode.
 pub(super) fn invalidate(device: &OwnedFd, ino: Ino, what: Invalidation) -> Result<(), Errno> {
     const LENGTH: u32 = 40;
     const INVAL_INODE: u32 = 2;
-    // The length 0 stands for the rest of the file.
+    // A length of 0 means the rest of the file.
     let [unique, length] = [0_u64; 2];
     let fields = [u64::from(LENGTH) | u64::from(INVAL_INODE) << 32, unique, ino.0, what as i64 as u64, length];
     let message: Vec<u8> = fields.into_iter().flat_map(u64::to_le_bytes).collect();

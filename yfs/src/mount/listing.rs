@@ -1,10 +1,10 @@
-//! Listing directories.
+//! Directory listings.
 //!
-//! If another mount changes a large directory during a listing, the rest of the listing shows the entries
-//! as they were at its start. POSIX allows this. Loading the directory again for each part would take
-//! quadratic time. So the start of such a listing saves a *snapshot* of the entries for its handle.
+//! If another mount changes a large directory during a listing, the rest of the listing shows the entries as they were
+//! when it started, which POSIX allows. Reloading the directory for each batch would take quadratic time, so such a
+//! listing saves a snapshot of the entries for its handle when it starts.
 //!
-//! The *place* of an entry is its fixed position in the order of the listing.
+//! An entry's *place* is its fixed position in the listing order.
 
 use std::sync::Arc;
 
@@ -17,13 +17,13 @@ use super::session::Session;
 use crate::model::inode::{Entry, Extra, Ino, Name};
 use crate::model::service::{Ask, StoreAnswer};
 
-/// Entries that are returned at once. The kernel asks again for more.
+/// Maximum number of entries per batch. The kernel asks again for more.
 const LISTED_MAX: usize = 1024;
-/// Prefetches for listings that run at the same time. Each waits for at most `2 * LISTED_MAX` locks, so
-/// nearly all waiters of the lock client remain for operations.
+/// Maximum number of concurrent prefetches for listings. Each waits for at most `2 * LISTED_MAX` locks, which leaves
+/// nearly all of the lock client's waiter limit for operations.
 pub(super) const PREFETCHES_MAX: usize = 2;
 
-/// A part of a listing.
+/// One batch of a listing.
 #[derive(Debug)]
 pub(crate) struct Listing {
     pub(crate) parent: Ino,
@@ -32,8 +32,8 @@ pub(crate) struct Listing {
 }
 
 impl Session {
-    /// Entries after a place, or the first ones. Also loads the inodes of these entries and of those
-    /// that the kernel asks for next, because programs usually need them.
+    /// Returns the entries after a place, or the first ones. Also loads the inodes for this batch and the next, because
+    /// applications usually need them.
     pub(crate) async fn list(
         self: &Arc<Self>,
         dir: Ino,
@@ -61,8 +61,8 @@ impl Session {
         Ok(listing)
     }
 
-    /// Continues a listing from its snapshot. Returns `None` if the listing starts, if it has no snapshot, or if the
-    /// cache has all current entries.
+    /// Continues a listing from its snapshot. Returns `None` if the listing is just starting, if it has no snapshot, or
+    /// if the cache has all current entries.
     fn list_from_snapshot(&self, dir: Ino, handle: HandleId, after: Option<u64>) -> Option<Listing> {
         let snapshot = self.listings.lock().get(&handle).cloned()?;
         let after = after?;
@@ -76,8 +76,8 @@ impl Session {
         Some(Listing { parent: snapshot.parent, entries })
     }
 
-    /// Returns the next part of a listing from the complete cache of a directory, and the inodes to prefetch. The start
-    /// of a listing also replaces the snapshot of the handle.
+    /// Returns the next batch of a listing from a fully cached directory, and the inodes to prefetch. Starting a
+    /// listing also replaces the handle's snapshot.
     fn list_from_cache(&self, dir: &Held, handle: HandleId, after: Option<u64>) -> Result<(Listing, Vec<Ino>), Errno> {
         let cache = dir.cache();
         let Extra::Directory { parent, next_place, entries: count } = cache.inode.extra else {
@@ -88,7 +88,7 @@ impl Session {
         let end = self.handles.listing_end(handle, is_start, next_place);
         if is_start {
             self.listings.lock().remove(&handle);
-            // A directory that fits into one part needs no snapshot.
+            // A directory that fits in one batch needs no snapshot.
             if count > LISTED_MAX as u64 {
                 let entries = cache.entries.after(0).map(|(name, entry)| (name.clone(), entry)).collect();
                 self.listings.lock().insert(handle, Arc::new(Listing { parent, entries }));
@@ -99,21 +99,22 @@ impl Session {
         let entries = cache.entries.after(after).take_while(|(_, entry)| entry.place < end).take(LISTED_MAX);
         let entries = entries.map(|(name, entry)| (name.clone(), entry)).collect();
 
-        // The prefetch covers this part and the next. The inodes of a later part were loaded with the part before it.
+        // The prefetch covers this batch and the next. After the first batch, this one's inodes have already been
+        // loaded.
         let already_loaded = if after == 0 { 0 } else { LISTED_MAX };
         let to_prefetch = cache.entries.after(after).take(2 * LISTED_MAX).skip(already_loaded);
         let inodes = to_prefetch.map(|(_, entry)| entry.ino).collect();
         Ok((Listing { parent, entries }, inodes))
     }
 
-    /// Loads the first entries of a held directory if none were loaded before. A small directory is
-    /// then complete.
+    /// Loads a held directory's first entries, unless some are already loaded. For a small directory, that is all of
+    /// them.
     pub(crate) async fn load_entries(&self, dir: &Held) -> Result<(), Errno> {
         let is_new = dir.cache().entries.loaded_upto.is_empty();
         if is_new { self.load_more_entries(dir).await } else { Ok(()) }
     }
 
-    /// Loads the next entries of a held directory.
+    /// Loads a held directory's next entries.
     pub(super) async fn load_more_entries(&self, dir: &Held) -> Result<(), Errno> {
         let after = dir.cache().entries.loaded_upto.clone();
         let StoreAnswer::Entries { entries, is_last } = self.fetch(dir, Ask::Entries(dir.ino(), after)).await? else {

@@ -1,4 +1,4 @@
-//! Loads the data of files into the cache, and reads ahead.
+//! Loads file data into the cache, and reads ahead.
 //!
 //! The read-ahead starts small and doubles after each fast load, because a large fixed size would exceed the timeouts
 //! on slow links.
@@ -19,25 +19,26 @@ use crate::model::change::ExtentId;
 use crate::model::limits::{BLOCK_BYTES, BLOCKS_MAX, OPERATION_TIMEOUT};
 use crate::model::service::{Ask, Block, StoreAnswer};
 
-/// Blocks that are loaded together when a program begins to read a file in order.
+/// Number of blocks loaded together when an application starts reading a file sequentially.
 const AHEAD_FIRST: u32 = 32;
-/// That number doubles up to this one, 16 MiB, while the loads are fast.
+/// The read-ahead doubles up to this many blocks (16 MiB), as long as loads are fast.
 const AHEAD_MAX: u32 = 1024;
-/// Longest wait for blocks that a program does not need yet. A load is fast if it takes a quarter of that.
+/// Timeout for blocks that the application does not need yet. A load counts as fast if it takes a quarter of this.
 const AHEAD_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause before members are asked again for a part of a file.
+/// Delay before asking the members again for part of a file.
 const READ_PAUSE: Duration = Duration::from_millis(100);
 
 /// What a load does if an extent is not available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Urgency {
-    /// It asks again, because a program waits.
+    /// Retry, because an application is waiting.
     Program,
-    /// It fails. No program needs all of the blocks, or the file is not held and the extent may be gone.
+    /// Fail, because no application needs all of the blocks, or because the file is not held and the extent may be
+    /// gone.
     Background,
 }
 
-/// Whether a load also fetches later blocks for a program that reads in order.
+/// Whether a load also fetches later blocks for an application that is reading sequentially.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReadAhead {
     On,
@@ -48,15 +49,15 @@ pub(super) enum ReadAhead {
 struct LoadPlan {
     /// First needed block that is not cached.
     start: u32,
-    /// Block after the last one, including the read-ahead.
+    /// End of the range (exclusive), including the read-ahead.
     end: u32,
-    /// Size of the read-ahead in blocks, from `start` on. 0 if there is none.
+    /// Size of the read-ahead in blocks, counted from `start`, or 0 if there is none.
     ahead: u32,
 }
 
 impl Session {
-    /// Loads the blocks from `first` to `last` that are not cached. Damage in blocks that are only read ahead does not
-    /// fail it.
+    /// Loads the uncached blocks from `first` to `last`. Damage in blocks that are only read ahead does not cause an
+    /// error.
     pub(super) async fn load_blocks(
         &self,
         held: &Held,
@@ -66,7 +67,7 @@ impl Session {
     ) -> Result<(), Errno> {
         let grant = held.grant();
         let mut reads_ahead = read_ahead == ReadAhead::On;
-        // Another operation can drop the cached blocks during a load, so this repeats until none is missing.
+        // Another operation can drop the cached blocks during a load, so repeat until none are missing.
         while let Some(LoadPlan { start, end, ahead }) = plan_load(held, first, last, reads_ahead) {
             let has_extra_blocks = end > last + 1;
             let urgency = if has_extra_blocks { Urgency::Background } else { Urgency::Program };
@@ -92,16 +93,16 @@ impl Session {
         Ok(())
     }
 
-    /// Loads the parts that begin at `starts` at the same time. No part extends beyond `end`.
+    /// Concurrently loads the parts that begin at `starts`. No part extends beyond `end`.
     async fn load_parts(&self, grant: &Grant, starts: Vec<u32>, end: u32, urgency: Urgency) -> Result<(), Errno> {
         let loads = starts.into_iter().map(|start| self.load_part(grant, start, part_end(start).min(end), urgency));
         try_join_all(loads).await?;
         Ok(())
     }
 
-    /// Loads the blocks from `first` up to `end`, unless the cache drops its blocks meanwhile.
+    /// Loads the blocks from `first` up to `end`, unless the cache drops its blocks in the meantime.
     ///
-    /// The store answers for each block with its bytes, or with its position in an extent and any patches on top of it.
+    /// For each block, the store returns either its bytes, or its position in an extent and any patches on top of it.
     pub(super) async fn load_part(&self, grant: &Grant, first: u32, end: u32, urgency: Urgency) -> Result<(), Errno> {
         let count = end - first;
         let forgotten = grant.cache.lock().blocks.forgotten;
@@ -128,7 +129,7 @@ impl Session {
             Block::Patched(it) => (number, it.patches.over(&in_extent(it.extent, it.index)), true),
         });
 
-        // If the cache has dropped its blocks since the request, they may have been newer than this answer.
+        // If the cache has dropped its blocks since the request, they may have been newer than this response.
         let mut cache = grant.cache.lock();
         if cache.blocks.forgotten == forgotten {
             cache.blocks.add(first, count, blocks.collect());
@@ -137,14 +138,14 @@ impl Session {
         Ok(())
     }
 
-    /// Reads what these blocks need of their extents. Returns for each extent the index of the first block that was
-    /// read, and the data from there on.
+    /// Reads the parts of the extents that these blocks need. For each extent, returns the index of the first block
+    /// read and the data from that block on.
     async fn read_extents_of(
         &self,
         blocks: &[(u32, Block)],
         urgency: Urgency,
     ) -> Result<BTreeMap<ExtentId, (u32, Bytes)>, Errno> {
-        // One request reads all that is needed of an extent, even if some blocks in between are not.
+        // Use one request per extent, even if that includes some unneeded blocks in between.
         let mut spans: BTreeMap<ExtentId, (u32, u32)> = BTreeMap::new();
         for (_, block) in blocks {
             if let Some((extent, index)) = block.place() {
@@ -161,8 +162,9 @@ impl Session {
         Ok(try_join_all(spans.into_iter().map(read)).await?.into_iter().collect())
     }
 
-    /// Reads blocks of an extent. If a program waits, it retries for [`OPERATION_TIMEOUT`], because members may
-    /// restart. It then fails with `TIMED_OUT` if the mount is cut off from the servers, and otherwise with `IO`.
+    /// Reads blocks from an extent. If an application is waiting, this retries for [`OPERATION_TIMEOUT`], because
+    /// members may be restarting. It then fails with `TIMED_OUT` if the mount is cut off from the servers, and with
+    /// `IO` otherwise.
     async fn read_extent(&self, extent: ExtentId, first: u32, count: usize, urgency: Urgency) -> Result<Bytes, Errno> {
         let began = Instant::now();
         loop {
@@ -176,7 +178,8 @@ impl Session {
                 return Err(Errno::IO);
             }
             if began.elapsed() >= OPERATION_TIMEOUT {
-                // The extent may be intact if the mount is cut off. `TIMED_OUT` lets an outage grace repeat the read.
+                // If the mount is cut off, the extent may be intact. `TIMED_OUT` lets the read be retried during a
+                // grace period.
                 let is_cut_off = self.log.is_ended()
                     || self.is_suspended.load(Ordering::Relaxed)
                     || self.copies.refresh().await.is_err();
@@ -196,7 +199,7 @@ fn plan_load(held: &Held, first: u32, last: u32, reads_ahead: bool) -> Option<Lo
     let cache = held.cache();
     let start = (first..=last).find(|block| cache.blocks.get(*block).is_none())?;
 
-    // A program that reads in order begins at the start of the file, or has read the block before.
+    // A sequential reader is either at the start of the file, or has just read the previous block.
     let is_in_order = start == 0 || cache.blocks.get(start - 1).is_some();
     let ahead = if reads_ahead && is_in_order { cache.blocks.ahead.max(AHEAD_FIRST) } else { 0 };
     let file_end = block_of(cache.inode.size.saturating_sub(1)) + 1;
@@ -204,14 +207,14 @@ fn plan_load(held: &Held, first: u32, last: u32, reads_ahead: bool) -> Option<Lo
     Some(LoadPlan { start, end, ahead })
 }
 
-/// Splits the blocks from `start` up to `end` into parts, one for each request. Returns the starts of the parts with a
-/// needed block, and those of the later parts.
+/// Splits the blocks from `start` up to `end` into parts, one per request. Returns the starts of the parts that contain
+/// a needed block, followed by the starts of the later parts.
 fn part_starts(start: u32, last_needed: u32, end: u32) -> (Vec<u32>, Vec<u32>) {
     let starts = std::iter::successors(Some(start), |start| Some(part_end(*start)));
     starts.take_while(|start| *start < end).partition(|start| *start <= last_needed)
 }
 
-/// The block after the part that begins at `start`. A part ends where an extent usually ends.
+/// The end (exclusive) of the part that begins at `start`. Parts end where extents usually do.
 fn part_end(start: u32) -> u32 {
     (start + 1).next_multiple_of(BLOCKS_MAX)
 }

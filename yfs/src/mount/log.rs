@@ -1,17 +1,17 @@
-//! The log of a mount: the operations that are not in the store yet, in order.
+//! A mount's log: the operations that have not reached the store yet, in order.
 //!
-//! One task writes the log to the store: at once if an operation waits for it, otherwise after
-//! [`WRITE_BACK`]. It sends records in commits of limited size. If the answer to a commit is lost,
-//! it sends the same commit again, and the store ignores what it has already executed. New extents
-//! are stored at once. A record is sent only after the members or the bucket have its extents.
+//! A single task writes the log to the store, immediately if an operation is waiting for it, and otherwise after
+//! [`WRITE_BACK`]. It sends records in commits of limited size. If the response to a commit is lost, it resends the
+//! same commit, and the store ignores whatever it has already executed. New extents are stored immediately, and a
+//! record is only sent once the members or the bucket have its extents.
 //!
 //! Records never overtake an upload, because a crash could then keep a later operation but lose an earlier one.
 //!
 //! # A slow or full bucket
 //!
-//! No accepted change depends on the bucket. If an upload fails, or holds up other work, its record is diverted to
-//! the members (see `pending/`), and `tidying.rs` moves the data later. Only writes that need a new extent wait for
-//! the bucket or fail, and they do so before they change anything.
+//! No accepted change depends on the bucket. If an upload fails or holds up other work, its record is diverted to the
+//! members (see `pending/`), and `tidying.rs` moves the data later. Only writes that need a new extent can wait for the
+//! bucket or fail because of it, and they do so before they change anything.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -36,45 +36,45 @@ use crate::model::change::{Change, CopyId, Denial, Done, MountId, Record, Used};
 use crate::model::inode::Ino;
 use crate::model::limits::{COMMAND_MAX_BYTES, COMMANDS_MAX, PENDING_MAX_BYTES, WRITE_BACK};
 
-/// Size at which the log is written without a wait: half of the largest request.
+/// Size at which the log is written without delay: half the maximum request size.
 const FULL_BYTES: usize = COMMAND_MAX_BYTES * COMMANDS_MAX / 2;
 
-/// Changes wait when the store has confirmed nothing for this time. With [`WRITE_BACK`], it limits the work that
-/// a mount can lose when it is cut off.
+/// New changes block once the store has confirmed nothing for this long. Together with [`WRITE_BACK`], this limits how
+/// much work a mount can lose when it is cut off.
 const UNCONFIRMED_MAX: Duration = Duration::from_secs(2);
 
-/// Extents that are stored at the same time.
+/// Maximum number of extents being stored concurrently.
 const EXTENTS_AT_ONCE: usize = 8;
 /// The same for a bucket, whose requests take longer.
 const OBJECTS_AT_ONCE: usize = 32;
-/// Stands for the bucket among the copies of an extent.
+/// Represents the bucket in an extent's list of copies.
 const IN_BUCKET: CopyId = 0;
 
-/// Pause before extents are stored again, because a member was replaced or has just started.
+/// Delay before storing extents again because a member was replaced or has just started.
 const COPIES_PAUSE: Duration = Duration::from_millis(100);
-/// Pause before a failed upload to the bucket is repeated.
+/// Delay before retrying a failed upload to the bucket.
 const BUCKET_PAUSE: Duration = Duration::from_secs(2);
-/// Longest wait behind the uploads of other files to the bucket. A healthy bucket is faster than a diversion.
+/// How long to wait behind other files' uploads to the bucket. A healthy bucket is faster than diverting the data.
 const OTHER_UPLOADS_WAIT: Duration = Duration::from_secs(1);
-/// Longest wait for a file's own uploads to the bucket. It allows one repeated request, and leaves most of an
-/// operation's time for the diversion.
+/// How long to wait for a file's own uploads to the bucket. This allows for one retry, and leaves most of an
+/// operation's timeout for diverting the data.
 const OWN_UPLOADS_WAIT: Duration = Duration::from_secs(8);
 
 #[derive(Debug)]
 pub(crate) struct Log {
-    /// New extents go to a bucket.
+    /// Whether new extents go to a bucket.
     has_bucket: bool,
     losses: Arc<Losses>,
-    /// It learns which data was diverted.
+    /// Informed of any data that is diverted.
     untidy: Arc<Untidy>,
     state: Mutex<State>,
     work: Notify,
-    /// There are extents to store.
+    /// Notified when there are extents to store.
     new_extents: Notify,
-    /// Another record may be ready to be sent.
+    /// Notified when another record may be ready to send.
     ready: Notify,
     progress: watch::Sender<Progress>,
-    /// Used space, as of the last answer.
+    /// Used space, as of the last response.
     used: Mutex<Used>,
 }
 
@@ -85,19 +85,19 @@ struct State {
     /// Number of the last record that must survive the mount. Later ones only concern open files and
     /// their locks.
     last_change: RecordNumber,
-    /// Since when there are records and the store has confirmed none.
+    /// When the current wait for the store to confirm any record began.
     waits_since: Option<Instant>,
-    /// The next session has taken the records, so each further one is lost.
+    /// Set once the next session has taken the records, so that any further record is lost.
     is_closed: bool,
-    /// Why the store has refused a replayed record.
+    /// Why the store rejected a replayed record.
     refusal: Option<String>,
     stale_inode: Option<Ino>,
-    /// An operation waits until the records up to this one are in the store.
+    /// The last record that an operation is waiting to see stored.
     wanted: RecordNumber,
 }
 
 impl State {
-    /// Whether the log is large enough to be written without a wait.
+    /// Whether the log is large enough to be written without delay.
     fn is_full(&self) -> bool {
         self.pending.bytes() >= FULL_BYTES.min(self.backlog.limit_bytes / 2)
     }
@@ -108,13 +108,13 @@ impl State {
 struct Progress {
     written: RecordNumber,
     failure: Option<String>,
-    /// The bucket has refused an upload for lack of space, and has accepted none since.
+    /// Whether the bucket has rejected an upload for lack of space, and accepted none since.
     is_bucket_full: bool,
 }
 
 impl Log {
     pub(super) fn new(mount: MountId, has_bucket: bool, losses: Arc<Losses>, untidy: Arc<Untidy>) -> Self {
-        // A copy of a store repeats the numbers of mounts. Its extents must still get new names.
+        // A copy of a store reuses mount ids, but its extents must still get new ids.
         let pending = Pending::new(mount, rand::random::<u64>() >> 2);
         Log {
             has_bucket,
@@ -138,7 +138,7 @@ impl Log {
         }
     }
 
-    /// Adds a record and returns its number.
+    /// Appends a record and returns its number.
     pub(crate) fn append(&self, record: Record, extents: NewExtents) -> RecordNumber {
         let is_note = |change: &Change| matches!(change, Change::Open(_) | Change::Close(_) | Change::Ranges(..));
         let is_change = !record.changes.iter().all(is_note);
@@ -163,7 +163,7 @@ impl Log {
         number
     }
 
-    /// Adds a record that needs no locks.
+    /// Appends a record that needs no locks.
     pub(crate) fn append_note(&self, change: Change) -> RecordNumber {
         self.append(Record { locks: Vec::new(), changes: vec![change] }, NewExtents::default())
     }
@@ -173,24 +173,24 @@ impl Log {
         self.progress.borrow().failure.is_some()
     }
 
-    /// Time for which the members have not taken the records. A wait for the bucket does not count.
+    /// How long the members have not been accepting records. Waiting for the bucket does not count.
     pub(crate) fn stalled_for(&self) -> Duration {
         let state = self.state.lock();
         let since = state.waits_since.filter(|_| !(self.has_bucket && state.pending.is_blocked()));
         since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Number of the last record that is in the store.
+    /// Number of the last record that has reached the store.
     pub(crate) fn written(&self) -> RecordNumber {
         self.progress.borrow().written
     }
 
-    /// Waits until the records up to this one are in the store, for the sake of one file.
+    /// Waits, on behalf of one file, until the store has all records up to this one.
     pub(crate) async fn flush(&self, ino: Ino, upto: RecordNumber) -> Result<(), Errno> {
         self.flush_for(upto, |uploading| uploading == ino).await
     }
 
-    /// Waits until all changes of data, names and attributes are in the store.
+    /// Waits until the store has all changes to data, names and attributes.
     pub(crate) async fn flush_all(&self) -> Result<(), Errno> {
         let last = self.state.lock().last_change;
         self.flush_for(last, |_| true).await
@@ -207,7 +207,7 @@ impl Log {
         self.flush_without_timeout(upto).await
     }
 
-    /// Like [`Log::flush`], but waits for the bucket as long as it takes. The caller must hold no inode.
+    /// Like [`Log::flush`], but waits for the bucket indefinitely. The caller must not hold any inodes.
     pub(super) async fn flush_without_timeout(&self, upto: RecordNumber) -> Result<(), Errno> {
         if upto > self.written() {
             let mut state = self.state.lock();
@@ -218,14 +218,14 @@ impl Log {
         self.until(|progress| progress.written >= upto).await
     }
 
-    /// Waits until the log accepts another change. Fails with `ROFS` after a loss.
+    /// Waits until the log can accept another change. Fails with `ROFS` after a loss.
     pub(crate) async fn room(&self) -> Result<(), Errno> {
         self.losses.check_change()?;
         self.room_for_note().await
     }
 
-    /// Waits until there is room for another record. Uploads to a bucket do not take this room.
-    /// Fails with `INTERRUPTED` if the log has ended.
+    /// Waits until there is room for another record. Uploads to a bucket do not count against this room. Fails with
+    /// `INTERRUPTED` if the log has ended.
     pub(crate) async fn room_for_note(&self) -> Result<(), Errno> {
         if self.is_ended() {
             return Err(INTERRUPTED);
@@ -233,10 +233,10 @@ impl Log {
         self.until(|_| self.has_record_room() && self.stalled_for() < UNCONFIRMED_MAX).await.map_err(|_| INTERRUPTED)
     }
 
-    /// Whether the bytes that wait for the members are below their limit.
+    /// Whether the data waiting for the members is below its limit.
     fn has_record_room(&self) -> bool {
         let State { pending, backlog, .. } = &*self.state.lock();
-        // The limit of the backlog fits the link to the members. That link does not cause a wait for the bucket.
+        // The backlog limit is tuned to the link to the members, which is not the cause of a wait for the bucket.
         let waits_for_bucket = self.has_bucket && pending.is_blocked();
         let limit_bytes = if waits_for_bucket { PENDING_MAX_BYTES } else { backlog.limit_bytes };
         self.bytes_for_members(pending) < limit_bytes
@@ -251,7 +251,7 @@ impl Log {
         if self.is_bucket_full() { Err(Errno::NOSPC) } else { Ok(self.is_below_limit()) }
     }
 
-    /// Waits until [`Log::has_extent_room`] is true or fails. The caller must hold no inode.
+    /// Waits until [`Log::has_extent_room`] is true or fails. The caller must not hold any inodes.
     pub(super) async fn extent_room(&self) -> Result<(), Errno> {
         self.until(|progress| progress.is_bucket_full || self.is_below_limit()).await.map_err(|_| INTERRUPTED)
     }
@@ -264,49 +264,50 @@ impl Log {
         self.progress.borrow().is_bucket_full
     }
 
-    /// Whether the bucket has failed to take an extent in time, and has not caught up.
+    /// Whether the bucket has failed to accept an extent in time, and has not caught up since.
     pub(super) fn is_bucket_behind(&self) -> bool {
         self.state.lock().pending.has_abandoned()
     }
 
-    /// The store has reported its used space.
+    /// Records the used space that the store has reported.
     pub(crate) fn set_used(&self, used: Used) {
         *self.used.lock() = used;
     }
 
-    /// Used space, including what is not in the store yet.
+    /// Used space, including changes that have not reached the store yet.
     pub(crate) fn used(&self) -> Used {
         let used = *self.used.lock();
         Used { memory: used.memory + self.state.lock().pending.bytes() as u64, ..used }
     }
 
-    /// Resolves when the store has refused a record, with the reason.
+    /// Resolves with the reason when the store rejects a record.
     pub(crate) async fn failed(&self) -> String {
         let mut progress = self.progress.subscribe();
         let failed = progress.wait_for(|progress| progress.failure.is_some()).await;
         failed.map(|progress| progress.failure.clone().unwrap_or_default()).unwrap_or_default()
     }
 
-    /// Whether the store may lack a change.
+    /// Whether the store may be missing a change.
     pub(super) fn has_changes(&self) -> bool {
         let written = self.written();
         let state = self.state.lock();
         state.last_change > written && !state.is_closed
     }
 
-    /// Like [`Log::has_changes`], but records that only move data do not count.
+    /// Like [`Log::has_changes`], but ignores records that only move data.
     pub(super) fn has_changes_of_programs(&self) -> bool {
         self.state.lock().pending.has_changes_of_programs()
     }
 
-    /// The records with file locks that the store may lack, and the inode whose use by another mount has ended the log.
+    /// Returns the file lock records that the store may be missing, and the inode whose use by another mount ended the
+    /// log.
     pub(super) fn unconfirmed_locks(&self) -> (Vec<(Ino, Record)>, Option<Ino>) {
         let state = self.state.lock();
         (state.pending.lock_records().collect(), state.stale_inode)
     }
 
-    /// Takes the changes of an ended log for a replay. `executed` is the store's number of executed records, or
-    /// the reason why there is no replay. Changes that cannot be replayed are reported as lost.
+    /// Takes an ended log's changes for a replay. `executed` is the number of records that the store has executed, or
+    /// the reason why a replay is not possible. Changes that cannot be replayed are reported as lost.
     pub(super) fn close(&self, executed: Result<u64, String>) -> Vec<(Record, NewExtents)> {
         let mut state = self.state.lock();
         state.is_closed = true;
@@ -321,7 +322,7 @@ impl Log {
         Vec::new()
     }
 
-    /// Adds the changes of an earlier session, before any change of this one.
+    /// Appends an earlier session's changes, ahead of any from this session.
     pub(super) fn replay(&self, changes: Vec<(Record, NewExtents)>) {
         for (record, extents) in changes {
             self.append(record, extents);
@@ -329,7 +330,7 @@ impl Log {
         self.state.lock().pending.mark_as_replay();
     }
 
-    /// Ends the log, because the store does not accept changes of this session.
+    /// Ends the log, because the store no longer accepts changes from this session.
     pub(crate) fn fail(&self, reason: String) {
         self.progress.send_modify(|progress| progress.failure = progress.failure.take().or(Some(reason)));
     }
@@ -337,12 +338,12 @@ impl Log {
     async fn until(&self, is_reached: impl Fn(&Progress) -> bool) -> Result<(), Errno> {
         let mut progress = self.progress.subscribe();
         let seen = progress.wait_for(|progress| progress.failure.is_some() || is_reached(progress)).await;
-        // Without a failure, the wait has ended because the condition was true.
+        // If there was no failure, the wait ended because the condition was true.
         let is_over = seen.is_ok_and(|progress| progress.failure.is_none() || is_reached(&progress));
         if is_over { Ok(()) } else { Err(Errno::IO) }
     }
 
-    /// Writes the log to the store until the store refuses a record.
+    /// Writes the log to the store until the store rejects a record.
     pub(crate) async fn write(&self, store: &StoreClient, copies: &Copies) {
         tokio::select! {
             never = self.store_extents(copies) => match never {},
@@ -392,12 +393,12 @@ impl Log {
                 }
             }
             self.state.lock().backlog.on_confirmed(Instant::now(), bytes, store.link.idle_for());
-            // A greater limit makes room.
+            // A higher limit makes room.
             self.progress.send_modify(|_| {});
         }
     }
 
-    /// The store has refused a record. The next session replays it, unless this was its replay.
+    /// Handles a record that the store rejected. The next session replays it, unless this was already a replay.
     fn on_refused(&self, reason: String) {
         let mut state = self.state.lock();
         state.refusal = state.pending.is_replaying().then(|| reason.clone());
@@ -405,7 +406,7 @@ impl Log {
         self.fail(reason);
     }
 
-    /// Waits until the log has to be written.
+    /// Waits until the log is due to be written.
     async fn due(&self) {
         loop {
             let (is_empty, is_due) = {
@@ -440,7 +441,7 @@ impl Log {
         }
     }
 
-    /// Drops confirmed records. Returns the bytes that they have carried to the members.
+    /// Drops confirmed records, and returns how many bytes they carried to the members.
     fn on_written(&self, count: usize) -> usize {
         let mut state = self.state.lock();
         let before = self.bytes_for_members(&state.pending);
@@ -452,7 +453,7 @@ impl Log {
         bytes
     }
 
-    /// Stores the extents at once, even if the log is not due yet.
+    /// Stores extents immediately, even if the log is not due yet.
     async fn store_extents(&self, copies: &Copies) -> ! {
         let mut running = FuturesUnordered::new();
         let at_once = if self.has_bucket { OBJECTS_AT_ONCE } else { EXTENTS_AT_ONCE };
@@ -487,12 +488,12 @@ impl Log {
         self.progress.send_modify(|progress| progress.is_bucket_full = false);
         self.ready.notify_one();
         if !is_used {
-            // If this fails, the primary finds the object with its next listing.
+            // If this fails, the primary will find the object in its next listing.
             drop(bucket.delete(&[extent]).await);
         }
     }
 
-    /// Sends the data that the bucket does not have yet to the members, for the records up to this one.
+    /// For all records up to this one, sends the members any data that the bucket does not have yet.
     fn divert(&self, upto: RecordNumber, is_full: bool) {
         let mut state = self.state.lock();
         let diverted = state.pending.divert(upto);

@@ -1,20 +1,20 @@
-//! Keeps the kernel from answering a rename by itself, after another mount has done that rename.
+//! Keeps the kernel from completing a rename on its own after another mount has already performed it.
 //!
-//! The kernel looks up the old name of a rename, and then the new name. If it finds one inode twice, it
-//! reports success without a further request, as POSIX requires for two hard links. It also finds one
-//! inode twice if another mount moves that inode between the two lookups. So this must hold:
+//! For a rename, the kernel looks up the old name and then the new one. If both resolve to the same inode, it reports
+//! success without sending another request, as POSIX requires for two hard links. But they also resolve to the same
+//! inode if another mount moves it between the two lookups, so the following must hold:
 //!
-//! - **K4.** Two lookups of a system call that follow each other return one inode only if that inode
-//!   has both names at the same time.
+//! - **K4.** Two consecutive lookups in one system call return the same inode only if that inode has both names at the
+//!   same time.
 //!
-//! Otherwise the second lookup fails with `ESTALE`, after which the kernel repeats the system call once.
-//! If the kernel has cached the name, it first repeats only the lookup, which must fail again. A rename
-//! that meets another one in both attempts fails with `ESTALE`, and has no effect.
+//! Otherwise, the second lookup fails with `ESTALE`, and the kernel retries the system call once. If the kernel has
+//! cached the name, it first retries just the lookup, which must fail again. A rename that races with another on both
+//! attempts fails with `ESTALE`, and has no effect.
 //!
-//! A request names its thread, but not its system call. A request for attributes shows that the thread
-//! is not between the lookups of a rename. The repeated system call always sends one: it checks the
-//! permissions of the directory, and the kernel may not keep those until then. So a call that only
-//! seemed to be a rename succeeds at its second attempt.
+//! A request identifies its thread, but not its system call. A request for attributes shows that the thread is not
+//! between the lookups of a rename. The retried system call always sends one, because it checks the directory's
+//! permissions, which the kernel is not allowed to cache until then. A call that only looked like a rename therefore
+//! succeeds on its second attempt.
 
 use std::collections::HashMap;
 
@@ -27,33 +27,33 @@ use super::rename::At;
 use super::session::Session;
 use crate::model::inode::{Ino, Name};
 
-/// Number of threads below which the table is not searched for threads that have ended.
+/// Below this many threads, the table is not scanned for threads that have exited.
 const THREADS_MIN: usize = 1024;
 
-/// The id of the thread that has caused a request. It is 0 outside the PID namespace of the mount.
+/// The id of the thread behind a request, or 0 if it is outside the mount's PID namespace.
 pub(super) type Thread = u32;
 
-/// The last lookups of each thread.
+/// Each thread's most recent lookups.
 #[derive(Debug, Default)]
 pub(crate) struct Lookups(Mutex<Table>);
 
 #[derive(Debug, Default)]
 struct Table {
     threads: HashMap<Thread, Recent>,
-    /// The directory of each thread whose last lookup was refused.
+    /// For each thread whose last lookup was rejected, the directory of that lookup.
     refused: HashMap<Thread, Ino>,
-    /// Number of threads after the last removal of those that have ended.
+    /// Number of threads left after exited ones were last removed.
     living: usize,
 }
 
 #[derive(Debug, Default)]
 struct Recent {
     last: Option<Lookup>,
-    /// The last lookup of another name than that of `last`.
+    /// The most recent lookup of a different name from that of `last`.
     earlier: Option<Lookup>,
 }
 
-/// A name in a directory, and the inode that it had.
+/// A name in a directory, and the inode that it resolved to.
 #[derive(Clone, Debug)]
 pub(super) struct Lookup {
     dir: Ino,
@@ -62,7 +62,7 @@ pub(super) struct Lookup {
 }
 
 impl Lookups {
-    /// Records a lookup. Returns the thread's lookup of another name if that has just found the same inode.
+    /// Records a lookup. Returns the thread's preceding lookup of a different name, if that found the same inode.
     pub(super) fn record(&self, thread: Thread, (dir, name): At<'_>, found: Option<Ino>) -> Option<Lookup> {
         if thread == 0 {
             return None;
@@ -78,14 +78,14 @@ impl Lookups {
         recent.earlier.as_ref().filter(|earlier| found.is_some() && earlier.found == found).cloned()
     }
 
-    /// The thread asks for attributes, so it is not between the lookups of a rename.
+    /// Called when the thread asks for attributes, which shows that it is not between the lookups of a rename.
     pub(super) fn forget(&self, thread: Thread) {
         let mut table = self.0.lock();
         table.threads.remove(&thread);
         table.refused.remove(&thread);
     }
 
-    /// Whether a thread must ask for the attributes of this directory before its lookup can succeed.
+    /// Whether a thread must ask for this directory's attributes before its lookup can succeed.
     pub(super) fn was_refused_in(&self, dir: Ino) -> bool {
         self.0.lock().refused.values().any(|refused| *refused == dir)
     }
@@ -103,8 +103,8 @@ impl Table {
 }
 
 impl Session {
-    /// Fails with `STALE` unless the inode of the thread's earlier lookup has that name and this one (K4).
-    /// The caller must hold no inode.
+    /// Fails with `STALE` unless the inode from the thread's earlier lookup has both that name and this one (K4). The
+    /// caller must not hold any inodes.
     pub(super) async fn check_both_names(&self, thread: Thread, earlier: &Lookup, at: At<'_>) -> Result<(), Errno> {
         match self.has_both_names(earlier, at).await {
             Ok(true) => Ok(()),
@@ -160,7 +160,7 @@ mod tests {
     fn threads_that_have_ended_are_removed() {
         let lookups = Lookups::default();
         let name = Name::from("name");
-        // Linux gives no thread an id above 2^22.
+        // Linux never assigns a thread id above 2^22.
         for thread in [std::process::id()].into_iter().chain((1 << 23..).take(5 * THREADS_MIN)) {
             lookups.record(thread, (DIR, &name), FILE);
         }

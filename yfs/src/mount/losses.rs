@@ -1,15 +1,16 @@
 //! Reports the changes that a mount has accepted and then dropped.
 //!
-//! **After a dropped change, no later one succeeds until an operator has acknowledged the loss.** Otherwise a
-//! program would build on work that is gone: `mv` would remove its sources. `handles.rs` also reports each loss to
-//! the programs that use the files.
+//! **Once a change has been dropped, no later one succeeds until an operator has acknowledged the loss.** Otherwise, an
+//! application would build on work that is gone; for example, `mv` would remove its sources. `handles.rs` also reports
+//! each loss to the applications that use the files.
 //!
-//! **Until then, each `fsync` of the mount fails, and so does each `fsync` and read of an affected file.** Several
-//! programs can have lost work, and a report to one of them does not reach the others.
+//! **Until then, every `fsync` of the mount fails, as does every `fsync` or read of an affected file.** Several
+//! applications may have lost work, and reporting the loss to one does not inform the others.
 //!
-//! **A lost exclusive lock of `flock` is listed and stops changes too.** The job in `flock lockfile job` never uses the
-//! locked file, so it would otherwise overwrite the work of the next holder. Any process may be such a job. No data is
-//! gone, so `fsync` still works, and this loss also ends when the holder unlocks or closes the file.
+//! **A lost exclusive `flock` lock is also listed, and also blocks changes.** The job in `flock lockfile job` never
+//! uses the locked file, so it would otherwise overwrite the next holder's work, and any process could be such a job.
+//! No data is gone, so `fsync` still works, and this kind of loss also clears when the holder unlocks or closes the
+//! file.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -24,11 +25,11 @@ use crate::model::inode::Ino;
 use crate::model::paths::Paths;
 use crate::plural::counted;
 
-/// Start of the names of the root directory's attributes for `yfs losses`. A page number from 0 on follows. Each
-/// page has a part of the list of paths, and the page after the last one is empty. Removing page 0 acknowledges
-/// the losses. Programs cannot store attributes with such names.
+/// The prefix of the root directory's attributes for `yfs losses`, which is followed by a page number starting at 0.
+/// Each page holds part of the list of paths, and the page after the last one is empty. Removing page 0 acknowledges
+/// the losses. Applications cannot store attributes with such names.
 pub(crate) const ATTRIBUTE: &str = "system.yfs.losses.";
-/// Size of a page in bytes. Linux allows no larger attribute.
+/// Page size in bytes, which is the largest attribute that Linux allows.
 pub(crate) const PAGE_BYTES: usize = 64 << 10;
 
 /// What a mount does after a loss.
@@ -41,11 +42,11 @@ pub(crate) enum OnLoss {
     Continue,
 }
 
-/// The losses of a mount.
+/// A mount's losses.
 #[derive(Debug)]
 pub(crate) struct Losses {
     pub(super) handles: Arc<Handles>,
-    /// The last known name of each inode to which the kernel refers.
+    /// The last known name of each inode that the kernel refers to.
     pub(super) paths: Mutex<Paths>,
     on_loss: OnLoss,
     /// Where the file system is mounted.
@@ -57,11 +58,11 @@ pub(crate) struct Losses {
 struct State {
     /// Number of losses, including the acknowledged ones.
     count: u64,
-    /// One line for each path with a loss that is not acknowledged. Each loss adds at most the files of one log.
+    /// One line for each path with an unacknowledged loss. Each loss adds at most the files in one log.
     list: String,
-    /// The inodes with these losses, and the root directory, which stands for the whole mount.
+    /// The inodes with these losses, and the root directory, which stands in for the whole mount.
     affected: HashSet<Ino>,
-    /// Number of losses when the mount began to stop. From then on, `yfs losses` cannot reach it.
+    /// The loss count when the mount started to shut down. From then on, `yfs losses` cannot reach it.
     count_at_stop: Option<u64>,
 }
 
@@ -70,7 +71,7 @@ impl Losses {
         Losses { handles, paths: Mutex::default(), on_loss, directory, state: Mutex::default() }
     }
 
-    /// Notes that the store may lack these changes, and names their files in the program's log.
+    /// Records that the store may be missing these changes, and logs the affected files.
     pub(super) fn add(&self, lost: &[(Record, NewExtents)], reason: &str) {
         if lost.is_empty() {
             return;
@@ -81,13 +82,13 @@ impl Losses {
         self.report(&files, &files, &paths, reason);
     }
 
-    /// Notes that the write-back of a mapping has failed. The kernel does not repeat it.
+    /// Records that a mapping's write-back has failed. The kernel does not retry it.
     pub(super) fn add_pages(&self, ino: Ino, error: Errno) {
-        // The kernel reports the error to the descriptors of the file, so only the root directory has to.
+        // The kernel reports the error to the file's descriptors, so we only need to report it on the root directory.
         let files = HashSet::from([Ino::ROOT]);
         let path = self.paths.lock().of(ino);
         let mut state = self.state.lock();
-        // A large mapping fails in many requests.
+        // A large mapping fails across many requests.
         if state.affected.contains(&ino) && state.list.lines().any(|listed| listed == path) {
             self.handles.on_lost(&files);
             state.count += 1;
@@ -105,21 +106,21 @@ impl Losses {
         }
     }
 
-    /// Ends the advice to run `yfs losses`.
+    /// Called when the mount starts to shut down, after which it no longer suggests running `yfs losses`.
     pub(super) fn on_stopping(&self) {
         let mut state = self.state.lock();
         state.count_at_stop = state.count_at_stop.or(Some(state.count));
     }
 
-    /// Whether a loss has followed [`Losses::on_stopping`].
+    /// Whether there has been a loss since [`Losses::on_stopping`].
     pub(super) fn has_loss_in_stop(&self) -> bool {
         let state = self.state.lock();
         state.count_at_stop.is_some_and(|count| count < state.count)
     }
 
-    /// Notes a loss of the `affected` inodes. The handles of `reporting` report it even after its acknowledgement.
+    /// Records a loss on the `affected` inodes. Handles for `reporting` report it even after it is acknowledged.
     fn report(&self, affected: &HashSet<Ino>, reporting: &HashSet<Ino>, paths: &BTreeSet<String>, reason: &str) {
-        // An acknowledgement must find a loss both in the handles and in the list, or in neither.
+        // An acknowledgement must find a loss either in both the handles and the list, or in neither.
         let mut state = self.state.lock();
         self.handles.on_lost(reporting);
         state.affected.extend(affected.iter().chain([&Ino::ROOT]));
@@ -155,12 +156,12 @@ impl Losses {
         paths
     }
 
-    /// Number of losses since the start of the mount.
+    /// Number of losses since the mount started.
     pub(super) fn count(&self) -> u64 {
         self.state.lock().count
     }
 
-    /// Notes that a handle has lost its exclusive lock of `flock` on the file at `path`.
+    /// Records that a handle has lost its exclusive `flock` lock on the file at `path`.
     pub(super) fn add_flock(&self, handle: HandleId, path: &str) {
         self.handles.on_flock_lost(handle, path);
         if self.on_loss == OnLoss::Refuse {
@@ -172,7 +173,7 @@ impl Losses {
         }
     }
 
-    /// Like [`Losses::add_flock`], for a lock of the previous mount whose file is open in the process `pid`.
+    /// Like [`Losses::add_flock`], for a previous mount's lock on a file that process `pid` still has open.
     pub(super) fn add_inherited_flock(&self, handle: HandleId, path: &str, pid: u32) {
         self.handles.on_flock_lost(handle, path);
         tracing::error!("process {pid} lost its lock on {path} when the previous mount ended; stop or restart it");
@@ -185,7 +186,7 @@ impl Losses {
         }
     }
 
-    /// Fails if the mount refuses changes.
+    /// Fails if the mount is rejecting changes.
     pub(super) fn check_change(&self) -> Result<(), Errno> {
         if self.on_loss == OnLoss::Refuse && !self.handles.lost_flocks().is_empty() {
             return Err(Errno::ROFS);
@@ -193,20 +194,20 @@ impl Losses {
         self.check_write_back()
     }
 
-    /// Like [`Losses::check_change`], for the pages of a mapping. A lost lock does not stop them, because the kernel
-    /// would drop the changes of uninvolved processes.
+    /// Like [`Losses::check_change`], for a mapping's pages. A lost lock does not block them, because the kernel would
+    /// drop the changes of unrelated processes.
     pub(super) fn check_write_back(&self) -> Result<(), Errno> {
         let refuses = self.on_loss == OnLoss::Refuse && !self.state.lock().list.is_empty();
         if refuses { Err(Errno::ROFS) } else { Ok(()) }
     }
 
-    /// Fails if the mount refuses changes because of a loss that affects this inode.
+    /// Fails if the mount is rejecting changes because of a loss that affects this inode.
     pub(super) fn check_intact(&self, ino: Ino) -> Result<(), Errno> {
         let is_affected = self.on_loss == OnLoss::Refuse && self.state.lock().affected.contains(&ino);
         if is_affected { Err(Errno::IO) } else { Ok(()) }
     }
 
-    /// A page of the list, for the user with this id. Only root may see the paths of all users.
+    /// Returns a page of the list for the user with this id. Only root may see it, since it has all users' paths.
     pub(super) fn page(&self, number: usize, uid: u32) -> Result<Vec<u8>, Errno> {
         let mut list = self.state.lock().list.clone();
         for path in self.handles.lost_flocks() {
@@ -218,7 +219,7 @@ impl Losses {
         if uid == 0 { Ok(page) } else { Err(Errno::PERM) }
     }
 
-    /// Accepts changes again, if the user with this id is root.
+    /// Starts accepting changes again, provided that `uid` is root.
     pub(super) fn acknowledge(&self, uid: u32) -> Result<(), Errno> {
         if uid != 0 {
             return Err(Errno::PERM);
@@ -234,7 +235,7 @@ impl Losses {
     }
 }
 
-/// The page number, if this is one of the attributes of [`ATTRIBUTE`].
+/// The page number, if this attribute has the [`ATTRIBUTE`] prefix.
 pub(super) fn page_number(ino: Ino, name: &std::ffi::OsStr) -> Option<usize> {
     name.to_str().filter(|_| ino == Ino::ROOT)?.strip_prefix(ATTRIBUTE)?.parse().ok()
 }

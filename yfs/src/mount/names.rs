@@ -1,7 +1,7 @@
 //! Operations on names: look up, create, link and remove.
 //!
-//! An operation needs the locks of a directory and of an inode in it. It first looks the name up,
-//! then acquires both locks in order, and starts again if the name has another inode by then.
+//! These operations need the locks on both a directory and an inode in it. They first look up the name, then acquire
+//! both locks in order, and start over if the name refers to a different inode by then.
 
 use lock_client::Mode;
 use rustix::fs::FileType;
@@ -30,7 +30,7 @@ pub(crate) struct New {
     pub(crate) target: Option<Name>,
 }
 
-/// What is to be removed.
+/// The kind of object to remove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Remove {
     File,
@@ -38,14 +38,14 @@ pub(crate) enum Remove {
 }
 
 impl Session {
-    /// Acquires the lock of a directory.
+    /// Acquires a directory's lock.
     pub(crate) async fn hold_directory(&self, dir: Ino, mode: Mode) -> Result<Held, Errno> {
         let held = self.hold(dir, mode).await?;
         let is_directory = held.cache().inode.is_directory();
         if is_directory { Ok(held) } else { Err(Errno::NOTDIR) }
     }
 
-    /// The entry of a name in a held directory.
+    /// The entry for a name in a held directory.
     pub(crate) async fn entry(&self, dir: &Held, name: &Name) -> Result<Option<Entry>, Errno> {
         if name.len() > NAME_MAX_BYTES {
             return Err(Errno::NAMETOOLONG);
@@ -54,7 +54,7 @@ impl Session {
         if let Some(known) = known {
             return Ok(known);
         }
-        // A small directory is loaded with one request.
+        // A small directory is loaded in a single request.
         self.load_entries(dir).await?;
         let known = dir.cache().entries.get(name);
         if let Some(known) = known {
@@ -67,7 +67,7 @@ impl Session {
         Ok(entry)
     }
 
-    /// The inode of a name, for the kernel.
+    /// Looks up a name's inode for the kernel.
     pub(super) async fn look_up(&self, thread: Thread, dir: Ino, name: &Name) -> Result<Attributes, Errno> {
         let mut gone = None;
         loop {
@@ -81,15 +81,15 @@ impl Session {
                 self.check_both_names(thread, &earlier, (dir, name)).await?;
             }
             match self.lend(ino, Reference::Added).await {
-                // The inode was removed after the entry was read. Look the name up again, but give up if it still
-                // has the same inode.
+                // The inode was removed after the entry was read. Look up the name again, but give up if it still
+                // refers to the same inode.
                 Err(Errno::STALE) if gone.replace(ino) != Some(ino) => {}
                 result => return result.inspect(|_| self.losses.paths.lock().add(dir, name.clone(), ino)),
             }
         }
     }
 
-    /// Loads an inode together with those that a program will probably use after it.
+    /// Loads an inode, along with those that the application will probably use next.
     async fn prefetch_ahead(&self, dir: Held, name: &Name, ino: Ino, mode: Mode) {
         if !self.is_cached(ino, mode) {
             let needs_more = dir.cache().entries.needs_more();
@@ -105,12 +105,12 @@ impl Session {
         }
     }
 
-    /// Creates a file for `open` with these flags, or finds the one that another mount has just created. Returns its
-    /// inode with the lock.
+    /// Creates a file for an `open` with these flags, or finds the one that another mount has just created. Returns the
+    /// held inode.
     ///
-    /// The kernel checks no permissions after this request. So an existing file is accepted only if it belongs to the
-    /// caller. For others it returns `STALE`, after which the kernel looks the name up again and checks them. It
-    /// does the same for a file that needs a claim, which only a plain `open` waits for.
+    /// The kernel checks no permissions after this request, so an existing file is only accepted if the caller owns it.
+    /// Otherwise, this returns `STALE`, which makes the kernel look up the name again and check them. The same goes for
+    /// a file that needs a claim, because only a plain `open` waits for one.
     pub(super) async fn create_or_find(
         &self,
         dir: Ino,
@@ -127,7 +127,7 @@ impl Session {
                 created => return created,
             }
 
-            // Another mount can remove the file again at each of the next steps. The loop then tries to create it.
+            // Another mount can remove the file again during any of the next steps. The loop then tries to create it.
             let entry = self.entry(&self.hold_directory(dir, Mode::Shared).await?, name).await?;
             let Some(Entry { ino, .. }) = entry else { continue };
             let held = match self.hold(ino, Mode::Exclusive).await {
@@ -141,12 +141,12 @@ impl Session {
             }
 
             if truncates {
-                // A large file is truncated in steps. This leaves only the last step to the edit below.
+                // A large file is truncated in steps, of which only the last is left to the edit below.
                 self.before_resize(&held, 0).await?;
             }
             // The lock may have been lost during the waits above.
             held.check()?;
-            // The answer gives the kernel a reference to the inode, which the mount has to count.
+            // The reply gives the kernel a reference to the inode, which the mount has to count.
             let is_gone = self.open_files.look_up(&held, Reference::Added).is_err();
             if is_gone {
                 continue;
@@ -168,7 +168,7 @@ impl Session {
         }
     }
 
-    /// Creates a file. Returns its inode with the lock.
+    /// Creates a file, and returns the held inode.
     pub(crate) async fn create(&self, dir: Ino, name: &Name, new: New) -> Result<Held, Errno> {
         self.log.room().await?;
         self.check_space()?;
@@ -197,7 +197,7 @@ impl Session {
         Ok(child)
     }
 
-    /// Gives an inode another name.
+    /// Creates a hard link to an inode.
     pub(crate) async fn link(&self, ino: Ino, dir: Ino, name: &Name) -> Result<Inode, Errno> {
         self.log.room().await?;
         self.check_space()?;
@@ -263,7 +263,7 @@ pub(super) fn find(held: &[Held], ino: Ino) -> &Held {
     held.iter().find(|held| held.ino() == ino).expect("the inode was locked")
 }
 
-/// Whether a name with this inode can be removed.
+/// Checks that a name for this inode can be removed.
 pub(super) fn check_removal(inode: &Inode, what: Remove) -> Result<(), Errno> {
     match (&inode.extra, what) {
         (Extra::Directory { .. }, Remove::File) => Err(Errno::ISDIR),
@@ -273,7 +273,7 @@ pub(super) fn check_removal(inode: &Inode, what: Remove) -> Result<(), Errno> {
     }
 }
 
-/// Whether an inode is a regular file that this user owns and may read and write, without special mode bits.
+/// Whether an inode is a regular file that this user owns and may read and write, with no special mode bits.
 fn is_own_plain_file(inode: &Inode, uid: u32) -> bool {
     let read_write = libc::S_IRUSR | libc::S_IWUSR;
     let can_read_and_write = inode.mode & read_write == read_write;
@@ -286,8 +286,8 @@ fn first_state(new: New, dir: &Held, parent: &Inode) -> Inode {
     let time = Time::now();
     let is_directory = FileType::from_raw_mode(new.mode) == FileType::Directory;
 
-    // If the set-group-id bit is set, new files get the group of the directory. New directories also
-    // get the bit.
+    // If the set-group-id bit is set, new files inherit the directory's group, and new directories also inherit the
+    // bit.
     let mut mode = new.mode;
     let mut gid = new.gid;
     if parent.mode & libc::S_ISGID != 0 {
@@ -302,7 +302,7 @@ fn first_state(new: New, dir: &Held, parent: &Inode) -> Inode {
         None if is_directory => (0, Extra::Directory { parent: dir.ino(), entries: 0, next_place: 1 }),
         None => (0, Extra::None),
     };
-    // A directory also counts its own entry ".".
+    // A directory also counts its own "." entry.
     let links = if is_directory { 2 } else { 1 };
     Inode {
         mode,

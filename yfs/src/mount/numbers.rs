@@ -1,7 +1,7 @@
 //! Inode numbers for new files, with their locks.
 //!
-//! A new inode needs its lock before another mount can see it. To avoid a request for each new
-//! file, the mount acquires the locks of many numbers together. No other mount uses these numbers.
+//! A new inode must be locked before another mount can see it. To avoid a request per new file, the mount acquires the
+//! locks for many numbers at once. No other mount uses these numbers.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -15,7 +15,7 @@ use crate::model::change::{Command, Done};
 use crate::model::inode::Ino;
 use crate::model::limits::{NUMBERS, OPERATION_TIMEOUT};
 
-/// The unused numbers of a mount.
+/// A mount's unused inode numbers.
 #[derive(Debug, Default)]
 pub(crate) struct Numbers {
     free: Mutex<Free>,
@@ -23,14 +23,14 @@ pub(crate) struct Numbers {
 
 #[derive(Debug, Default)]
 struct Free {
-    /// Numbers whose locks this mount has.
+    /// Numbers whose locks this mount holds.
     locked: VecDeque<Ino>,
     /// Reserved numbers.
     reserved: Range<u64>,
 }
 
 impl Numbers {
-    /// Returns an unused number. The mount has its lock.
+    /// Returns an unused number whose lock the mount holds.
     pub(crate) async fn next(&self, session: &Session) -> Result<Ino, Errno> {
         let mut free = self.free.lock().await;
         if let Some(ino) = free.locked.pop_front() {

@@ -1,13 +1,13 @@
-//! The inodes that programs of this host use.
+//! Tracks the inodes that applications on this host are using.
 //!
-//! An inode without a name exists as long as a mount uses it. The store must know this before
-//! another mount can remove the name: see [`OpenFiles::note`]. An inode is in use in three cases:
+//! An unlinked inode exists as long as a mount is using it. The store must know about that before another mount can
+//! remove the name; see [`OpenFiles::note`]. An inode is in use in three cases:
 //!
-//! - A program has it open.
+//! - An application has it open.
 //! - This mount has removed its last name, and the kernel still refers to it.
-//! - The kernel refers to it and has asked for it within [`LOOKED_UP_FOR`], so it may be about to open
-//!   it. Older references do not count. The kernel keeps them for cached names too, and they would
-//!   keep the space of files that other mounts remove.
+//! - The kernel refers to it and has asked for it within [`LOOKED_UP_FOR`], so it may be about to open it. Older
+//!   references do not count, because the kernel also keeps them for cached names, and they would tie up the space of
+//!   files that other mounts remove.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,17 +22,17 @@ use super::log::{Log, RecordNumber};
 use crate::model::change::Change;
 use crate::model::inode::Ino;
 
-/// Time for which an inode is in use after the kernel has asked for it.
+/// How long an inode counts as in use after the kernel has asked for it.
 const LOOKED_UP_FOR: Duration = Duration::from_secs(5);
 
-/// Whether an answer gives the kernel a further reference to its inode.
+/// Whether a reply gives the kernel another reference to its inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reference {
     Added,
     NotAdded,
 }
 
-/// The inodes in use. They outlive the sessions of the mount.
+/// The inodes in use. They outlive the mount's sessions.
 #[derive(Debug)]
 pub(crate) struct OpenFiles {
     kernel: Arc<KernelCache>,
@@ -41,7 +41,7 @@ pub(crate) struct OpenFiles {
 
 #[derive(Debug, Default)]
 struct Table {
-    /// The log of the present session. `None` if the store needs no notes.
+    /// The current session's log, or `None` if the store needs no notes.
     log: Option<Arc<Log>>,
     inodes: HashMap<Ino, Use>,
 }
@@ -49,11 +49,11 @@ struct Table {
 #[derive(Debug, Default)]
 struct Use {
     handles: u64,
-    /// This mount has removed the last name.
+    /// Whether this mount has removed the inode's last name.
     is_unnamed: bool,
-    /// Last time at which the kernel asked for the inode.
+    /// When the kernel last asked for the inode.
     looked_up: Option<Instant>,
-    /// Number of the record that marks the inode as open in the store. 0 without such a record.
+    /// Number of the record that marks the inode as open in the store, or 0 if there is none.
     noted: RecordNumber,
 }
 
@@ -62,12 +62,12 @@ impl OpenFiles {
         OpenFiles { kernel, table: Mutex::default() }
     }
 
-    /// A program opens an inode. Fails with `STALE` if the inode has just lost its last use.
+    /// Records that an application is opening an inode. Fails with `STALE` if the inode has just gone out of use.
     pub(crate) fn open(&self, held: &Held) -> Result<(), Errno> {
         self.add_use(held, |used| used.handles += 1)
     }
 
-    /// The kernel gets the attributes of an inode. Fails like [`OpenFiles::open`].
+    /// Records that the kernel is receiving an inode's attributes. Fails like [`OpenFiles::open`].
     pub(crate) fn look_up(&self, held: &Held, reference: Reference) -> Result<(), Errno> {
         self.add_use(held, |used| {
             used.looked_up = Some(Instant::now());
@@ -84,7 +84,7 @@ impl OpenFiles {
             return Err(Errno::STALE);
         }
         let used = table.inodes.entry(held.ino()).or_default();
-        // The name returns if its removal is lost with a session.
+        // The name comes back if its removal is lost with a session.
         used.is_unnamed &= !has_name;
         add(used);
         Ok(())
@@ -98,19 +98,19 @@ impl OpenFiles {
         self.remove_if_unused(&mut table, ino);
     }
 
-    /// The kernel has forgotten references to an inode.
+    /// Records that the kernel has dropped references to an inode.
     pub(crate) fn forget(&self, ino: Ino, references: u64) {
         self.kernel.forget(ino, references);
         self.remove_if_unused(&mut self.table.lock(), ino);
     }
 
-    /// The next record of the caller removes the last name of an inode.
+    /// Call this just before appending the record that removes an inode's last name.
     pub(crate) fn before_last_unlink(&self, ino: Ino) {
         self.table.lock().inodes.entry(ino).or_default().is_unnamed = true;
         self.note(ino);
     }
 
-    /// Whether this mount has removed the last name of an inode in use.
+    /// Whether this mount has removed the last name of an inode that is in use.
     pub(super) fn is_unnamed(&self, ino: Ino) -> bool {
         self.table.lock().inodes.get(&ino).is_some_and(|used| used.is_unnamed)
     }
@@ -119,8 +119,8 @@ impl OpenFiles {
         self.table.lock().inodes.contains_key(&ino)
     }
 
-    /// Returns the record that tells the store that the inode is in use, or 0 if it is not. Appends that
-    /// record if there is none yet.
+    /// Returns the record that tells the store that the inode is in use, appending it first if necessary. Returns 0 if
+    /// the inode is not in use.
     pub(crate) fn note(&self, ino: Ino) -> RecordNumber {
         let table = &mut *self.table.lock();
         self.remove_if_unused(table, ino);
@@ -131,13 +131,13 @@ impl OpenFiles {
         used.noted
     }
 
-    /// Removes the inodes whose time has passed.
+    /// Removes the inodes that have expired.
     pub(crate) fn expire(&self) {
         let Table { log, inodes } = &mut *self.table.lock();
         inodes.retain(|ino, used| self.stays(*ino, used, log.as_deref()));
     }
 
-    /// Changes the log that gets the notes. A new session has no locks, so all inodes are noted.
+    /// Switches to the log that receives the notes. A new session holds no locks, so all inodes are noted.
     pub(crate) fn set_log(&self, log: Option<Arc<Log>>) {
         let mut table = self.table.lock();
         for (ino, used) in &mut table.inodes {
@@ -152,7 +152,7 @@ impl OpenFiles {
         }
     }
 
-    /// Whether an inode is still in use. If not, the store learns this.
+    /// Whether an inode is still in use. If not, this informs the store.
     fn stays(&self, ino: Ino, used: &Use, log: Option<&Log>) -> bool {
         let is_recent = used.looked_up.is_some_and(|time| time.elapsed() < LOOKED_UP_FOR);
         let stays = used.handles > 0 || (used.is_unnamed || is_recent) && self.kernel.refers_to(ino);

@@ -1,4 +1,4 @@
-//! Runs operations in the present session of a mount, and limits their time.
+//! Runs operations in a mount's current session, and enforces their timeouts.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,23 +16,24 @@ use crate::model::inode::Ino;
 use crate::model::limits::OPERATION_TIMEOUT;
 use crate::model::ranges::{Kind, Owner};
 
-/// Pause before an interrupted operation runs again.
+/// Delay before retrying an interrupted operation.
 const REPEAT_PAUSE: Duration = Duration::from_millis(10);
-/// A request that arrives within this time after a timeout has probably waited in the kernel. The kernel
-/// queues writes to one file and operations on one name, and repeats a failed lookup.
+/// A request that arrives this soon after a timeout has probably been queued in the kernel, which serializes writes to
+/// the same file and operations on the same name, and retries failed lookups.
 const QUEUED_WITHIN: Duration = Duration::from_millis(200);
-/// Timeout of such a request while the outage lasts.
+/// Timeout for such a request while the outage lasts.
 const QUEUED_TIMEOUT: Duration = Duration::from_secs(1);
-/// Interval in which a waiting operation checks whether the mount is stopping.
+/// How often a waiting operation checks whether the mount is stopping.
 const LOOK: Duration = Duration::from_secs(1);
-/// Least grace while a slow link makes progress. At 256 kbit/s, a full log reaches three members in this time.
+/// Minimum grace period while a slow link is making progress. At 256 kbit/s, this is enough to send a full log to three
+/// members.
 const SLOW_LINK_GRACE: Duration = Duration::from_secs(3600);
-/// Least grace for the write-back of a locked file's pages. The kernel starts it even for an idle program, and does
-/// not repeat it.
+/// Minimum grace period for writing back a locked file's pages. The kernel starts a write-back even if the application
+/// is idle, and does not retry it.
 const LOCKED_PAGES_GRACE: Duration = Duration::from_secs(24 * 3600);
 
 impl Mount {
-    /// Runs an operation. All its waits together take at most [`OPERATION_TIMEOUT`], or the outage grace.
+    /// Runs an operation, whose waits are limited to a total of [`OPERATION_TIMEOUT`], or the grace period.
     pub(crate) async fn run<T, F>(&self, operation: impl Fn(Arc<Session>) -> F) -> Result<T, Errno>
     where
         F: Future<Output = Result<T, Errno>>,
@@ -40,7 +41,7 @@ impl Mount {
         self.run_with_grace(Duration::ZERO, operation).await
     }
 
-    /// Like [`Mount::run`], for a thread. Fails if its process is barred: see `handles.rs`.
+    /// Like [`Mount::run`], on behalf of a thread. Fails if its process is barred; see `handles.rs`.
     pub(super) async fn run_for<T, F>(&self, thread: u32, operation: impl Fn(Arc<Session>) -> F) -> Result<T, Errno>
     where
         F: Future<Output = Result<T, Errno>>,
@@ -55,7 +56,7 @@ impl Mount {
         self.run(checked).await
     }
 
-    /// The least grace for a write-back of this file's pages.
+    /// The minimum grace period for a write-back of this file's pages.
     pub(super) fn grace_of_pages(&self, ino: Ino) -> Duration {
         if self.lock_owners.lock().of(ino).0.is_empty() { Duration::ZERO } else { LOCKED_PAGES_GRACE }
     }
@@ -83,7 +84,7 @@ impl Mount {
         let was_queued = least.is_zero() && self.timed_out.lock().is_some_and(|time| time.elapsed() < QUEUED_WITHIN);
         sleep(QUEUED_TIMEOUT).await;
         while !((was_queued || self.ends_waits()) && self.has_outage()) {
-            // Without a grace period, this ends a little before the timeouts of the operation's own steps.
+            // Without a grace period, this expires slightly before the timeouts of the operation's own steps.
             let limit = self.grace(least).max(OPERATION_TIMEOUT - QUEUED_WITHIN);
             let Some(left) = limit.checked_sub(began.elapsed()) else {
                 return tracing::warn!(
@@ -95,19 +96,19 @@ impl Mount {
         }
     }
 
-    /// Notes that an operation has waited too long, and returns its error.
+    /// Records that an operation has timed out, and returns its error.
     pub(super) fn on_timeout(&self) -> Errno {
         *self.timed_out.lock() = Some(Instant::now());
         Errno::IO
     }
 
-    /// Ends the outage grace, because the mount is about to stop. Operations that wait for an outage fail.
+    /// Ends the grace period because the mount is about to stop. Operations that are waiting out an outage fail.
     pub(crate) fn end_grace(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
         self.losses.on_stopping();
     }
 
-    /// Whether a wait for the next session is useless.
+    /// Whether it is pointless to wait for the next session.
     fn ends_waits(&self) -> bool {
         self.is_stopping.load(Ordering::Relaxed) || self.has_other_store.load(Ordering::Relaxed)
     }
@@ -128,8 +129,8 @@ impl Mount {
         !has_lease || !self.store.silent_for().is_zero()
     }
 
-    /// Runs an operation that may wait for other programs. If it ends with [`INTERRUPTED`], it runs
-    /// again. Its steps have a grace period of at least `least`.
+    /// Runs an operation that may wait for other applications, and retries it if it fails with [`INTERRUPTED`]. Its
+    /// steps have a grace period of at least `least`.
     pub(crate) async fn run_unlimited<T, F>(
         &self,
         least: Duration,
@@ -151,19 +152,19 @@ impl Mount {
         }
     }
 
-    /// Writes back the pages of mappings if the owner of a range may give up a write lock (K7).
+    /// Writes back mapped pages if the range's owner may be releasing a write lock (K7).
     pub(super) async fn write_back_before_unlock(&self, ino: Ino, range: Range) -> Result<(), Errno> {
         let is_needed = {
             let mut owners = self.lock_owners.lock();
-            // No other mount can get a lock of `fcntl` on a claimed file, so the end of the claim is early enough.
+            // No other mount can get an `fcntl` lock on a claimed file, so this can wait until the claim ends.
             let stays_here = range.kind == Kind::Range && owners.is_claimed(ino);
             owners.has_write_lock(ino, range) && !stays_here
         };
         if is_needed { self.write_back_mappings().await } else { Ok(()) }
     }
 
-    /// Moves the changes of mappings into the log, except for claimed files, which no other mount can write. Fails if
-    /// the mount loses changes meanwhile. The caller must hold no inode.
+    /// Moves changes from mappings into the log, except for claimed files, which no other mount can write. Fails if the
+    /// mount loses changes in the meantime. The caller must not hold any inodes.
     async fn write_back_mappings(&self) -> Result<(), Errno> {
         if self.pages.is_empty() {
             return Ok(());
@@ -182,8 +183,8 @@ impl Mount {
         if self.losses.count() == losses { Ok(()) } else { Err(Errno::IO) }
     }
 
-    /// Unlocks a range of a file. Does nothing if the owner has no locks, which is the usual case because the kernel
-    /// calls this at each close.
+    /// Unlocks a range of a file. Does nothing if the owner has no locks, which is the usual case, because the kernel
+    /// calls this on every close.
     pub(crate) async fn unlock_range(&self, ino: Ino, range: Range) -> Result<(), Errno> {
         let owner = self.lock_owners.lock().owner(ino, range);
         self.unlock(ino, owner.as_slice(), range.start, range.end).await?;
@@ -194,7 +195,7 @@ impl Mount {
         Ok(())
     }
 
-    /// No program repeats an unlock, so this waits until the servers are back, or until the mount stops.
+    /// Applications never retry an unlock, so this waits until the servers are back or the mount stops.
     async fn unlock(&self, ino: Ino, owners: &[Owner], start: u64, end: u64) -> Result<(), Errno> {
         if owners.is_empty() {
             return Ok(());
@@ -211,7 +212,7 @@ impl Mount {
         }
     }
 
-    /// A thread closes a descriptor, which gives up the locks of `fcntl` that its process has on the file.
+    /// Called when a thread closes a descriptor, which releases its process's `fcntl` locks on the file.
     pub(super) async fn close(&self, thread: u32, ino: Ino, range: Range) -> Result<(), Errno> {
         let written_back = self.write_back_before_unlock(ino, range).await;
         // Without a write lock, `close` needs no session.
@@ -230,7 +231,7 @@ impl Mount {
             .and(self.handles.check_close(range.handle))
     }
 
-    /// The last descriptor of a handle was closed.
+    /// Called when a handle's last descriptor has been closed.
     pub(crate) async fn release(&self, ino: Ino, handle: HandleId) -> Result<(), Errno> {
         self.handles.release(handle);
         self.lock_list.lock().release(ino, handle);
@@ -242,7 +243,7 @@ impl Mount {
         let owners = self.lock_owners.lock().release(ino, handle);
         let _release = had_write_lock.then(|| self.releases.begin(ino));
         let written_back = if had_write_lock { self.write_back_mappings().await } else { Ok(()) };
-        // The inode must stay in use until its locks are removed, because it may have no name.
+        // The inode must stay in use until its locks are removed, because it may have been unlinked.
         let unlocked = self.unlock(ino, &owners, 0, u64::MAX).await;
         self.open_files.close(ino);
         unlocked.and(written_back)
@@ -252,7 +253,7 @@ impl Mount {
         self.current.borrow().clone()
     }
 
-    /// The present session. Waits for a new one if the last has ended.
+    /// Returns the current session, waiting for a new one if the last has ended.
     async fn session(&self) -> Result<Arc<Session>, Errno> {
         if let Some(session) = self.present() {
             return Ok(session);

@@ -1,21 +1,22 @@
-//! The pages of files that the kernel keeps.
+//! The kernel's page cache.
 //!
-//! Files are opened for direct I/O, so `read` and `write` do not use these pages. Mappings do, and so
-//! do `sendfile`, `splice` and `copy_file_range` in many versions of Linux.
+//! Files are opened for direct I/O, so `read` and `write` bypass the page cache. Mappings use it, and so do `sendfile`,
+//! `splice` and `copy_file_range` in many versions of Linux.
 //!
-//! - **K3.** The kernel drops the pages of a file when the mount gives up its lock.
-//! - **K5.** The pages that a file has at the end of a session are never written back if another mount then changes the
-//!   file, or if a program's lock on it ends. They could erase the other mount's changes. The kernel does not say which
-//!   process has changed a page.
-//! - **K7.** File locks order the changes of mappings too. Before a write lock ends, the kernel writes back the pages
-//!   of all unclaimed files that are open for writing, because a lock can protect any file. A request that gets a lock
-//!   is answered after the running drops, because the previous holder may have made their pages stale.
+//! - **K3.** The kernel drops a file's pages when the mount gives up its lock.
+//! - **K5.** The pages that a file has when a session ends are never written back if another mount then changes the
+//!   file, or if an application's lock on it is lost. They could erase the other mount's changes, and the kernel does
+//!   not say which process changed a page.
+//! - **K7.** File locks also order changes made through mappings. Before a write lock is released, the kernel writes
+//!   back the pages of all unclaimed files that are open for writing, because a lock can protect any file. A request
+//!   that gets a lock receives its reply only after the drops in progress have finished, because the previous holder
+//!   may have made those pages stale.
 //!
-//! FUSE has no notification that only writes pages back, but a drop does that first.
+//! FUSE has no notification that only writes pages back, but dropping pages writes them back first.
 //!
-//! To drop a page, the kernel waits for the requests that read or write it. These may wait for the
-//! lock that the mount is giving up. So another thread asks the kernel, and the release waits for it
-//! only while the file has no such requests. Later answers with the file's attributes wait for it too.
+//! To drop a page, the kernel waits for the requests that are reading or writing it, and those may be waiting for the
+//! lock that the mount is giving up. A separate thread therefore asks the kernel, and the release only waits for it
+//! while the file has no such requests. Later replies that carry the file's attributes wait for it too.
 
 use std::collections::{BTreeSet, HashMap};
 use std::os::fd::OwnedFd;
@@ -29,19 +30,19 @@ use tokio::sync::watch;
 use super::kernel_cache::{Invalidation, invalidate};
 use crate::model::inode::Ino;
 
-/// Longest wait until the kernel has dropped pages. It may wait for a request that it has not sent yet.
+/// How long to wait for the kernel to drop pages. It may be waiting for a request that it has not sent yet.
 const DROP_WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// The files of which the kernel may have pages.
+/// The files for which the kernel may have cached pages.
 #[derive(Debug, Default)]
 pub(crate) struct PageCache {
-    /// The device of the mount, and the runtime whose threads write to it.
+    /// The mount's FUSE device, and the runtime whose threads write to it.
     kernel: OnceLock<(OwnedFd, Handle)>,
     files: watch::Sender<HashMap<Ino, Pages>>,
     drops: watch::Sender<Drops>,
 }
 
-/// The drops of all files. They are numbered, so that a wait can ignore those that begin later.
+/// The drops for all files. They are numbered, so that a waiter can ignore those that start later.
 #[derive(Debug, Default)]
 struct Drops {
     last: u64,
@@ -50,17 +51,17 @@ struct Drops {
 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Pages {
-    /// The kernel may have pages that no running drop covers.
+    /// Whether the kernel may have pages that no drop in progress covers.
     is_filled: bool,
-    /// Unanswered requests that read or write pages.
+    /// Number of outstanding requests that read or write pages.
     requests: u32,
-    /// Running drops.
+    /// Number of drops in progress.
     drops: u32,
-    /// The running drops and requests may concern discarded pages (K5).
+    /// Whether the drops and requests in progress may involve discarded pages (K5).
     is_discarded: bool,
 }
 
-/// A request of the kernel that reads or writes pages. Drop it with the answer.
+/// A kernel request that reads or writes pages. Drop this when the reply is sent.
 #[derive(Debug)]
 pub(crate) struct PageRequest(Arc<PageCache>, Ino);
 
@@ -74,29 +75,29 @@ impl PageCache {
         PageRequest(Arc::clone(self), ino)
     }
 
-    /// The kernel has removed an inode from its memory.
+    /// Called when the kernel has evicted an inode.
     pub(crate) fn forget(&self, ino: Ino) {
         if self.is_filled(ino) {
             self.update(ino, |pages| pages.is_filled = pages.requests > 0);
         }
     }
 
-    /// Starts to drop the pages of a file.
+    /// Starts dropping a file's pages.
     pub(crate) fn begin_drop(self: &Arc<Self>, ino: Ino) {
         let Some((_, runtime)) = self.kernel.get().filter(|_| self.is_filled(ino)) else { return };
-        // This comes first, so that a caller who finds the file no longer filled also finds the drop.
+        // Do this first, so that a caller that finds the file no longer filled also finds the drop.
         let mut number = 0;
         self.drops.send_modify(|drops| {
             drops.last += 1;
             number = drops.last;
             drops.running.insert(number);
         });
-        // An unanswered request can fill a page after the drop.
+        // An outstanding request can fill a page after the drop.
         self.update(ino, |pages| (pages.is_filled, pages.drops) = (pages.requests > 0, pages.drops + 1));
         let cache = Arc::clone(self);
         drop(runtime.spawn_blocking(move || {
             if let Some((device, _)) = cache.kernel.get() {
-                // It fails only if the kernel does not have the inode.
+                // This only fails if the kernel does not have the inode.
                 invalidate(device, ino, Invalidation::WithPages).unwrap_or_default();
             }
             cache.update(ino, |pages| pages.drops -= 1);
@@ -104,9 +105,9 @@ impl PageCache {
         }));
     }
 
-    /// Waits for the drops of all files that have begun so far. The caller must hold no inode.
+    /// Waits for all drops that have started so far, on any file. The caller must not hold any inodes.
     ///
-    /// This needs no timeout, because a drop waits only for requests that have their own.
+    /// This needs no timeout, because a drop only waits for requests that have their own.
     pub(super) async fn finish_drops(&self) {
         let last = self.drops.borrow().last;
         let is_over = |drops: &Drops| drops.running.first().is_none_or(|oldest| *oldest > last);
@@ -115,29 +116,29 @@ impl PageCache {
         }
     }
 
-    /// Starts to drop the pages of a file, and refuses their write-backs (K5).
+    /// Starts dropping a file's pages, and rejects their write-backs (K5).
     pub(super) fn discard(self: &Arc<Self>, ino: Ino) {
         self.begin_drop(ino);
         self.update(ino, |pages| pages.is_discarded = true);
     }
 
-    /// Fails if a write-back of this file may have discarded pages.
+    /// Fails if a write-back of this file may contain discarded pages.
     pub(super) fn check_write_back(&self, ino: Ino) -> Result<(), Errno> {
         if self.files.borrow().get(&ino).is_some_and(|pages| pages.is_discarded) { Err(Errno::IO) } else { Ok(()) }
     }
 
-    /// Starts to drop all pages, because the locks of an earlier session have ended.
+    /// Starts dropping all pages, because an earlier session's locks are gone.
     pub(crate) fn begin_drop_all(self: &Arc<Self>) {
         let files: Vec<Ino> = self.files.borrow().keys().copied().collect();
         files.into_iter().for_each(|ino| self.begin_drop(ino));
     }
 
-    /// Waits until the pages of a file are dropped. The caller must not hold the file.
+    /// Waits until a file's pages have been dropped. The caller must not hold the file.
     pub(crate) async fn dropped(&self, ino: Ino) {
         self.until(ino, |pages| pages.drops == 0).await;
     }
 
-    /// Waits until the pages of a file are dropped, or until the drop may need the file's lock.
+    /// Waits until a file's pages have been dropped, or until the drop may need the file's lock.
     pub(crate) async fn dropped_or_blocked(&self, ino: Ino) {
         self.until(ino, |pages| pages.drops == 0 || pages.requests > 0).await;
     }
@@ -149,7 +150,7 @@ impl PageCache {
         }
     }
 
-    /// Whether the kernel may have pages of a file, including those that it is dropping.
+    /// Whether the kernel may have cached pages for a file, including any that it is dropping.
     pub(super) fn has(&self, ino: Ino) -> bool {
         self.files.borrow().contains_key(&ino)
     }

@@ -1,12 +1,12 @@
-//! Keeps the jobs of a crashed mount from continuing through the next mount at the same directory.
+//! Keeps a crashed mount's jobs from carrying on through the next mount at the same directory.
 //!
-//! The locks of a mount end with its process, but their holders keep running, and their paths lead to the new mount. So
-//! **a mount treats the write locks of a dead predecessor like locks that it has lost itself**, for as long as a
-//! process has the locked file open on the old mount: see `losses.rs` for `flock`, and `handles.rs` for `fcntl`.
+//! A mount's locks die with its process, but their holders keep running, and their paths now lead to the new mount. So
+//! **a mount treats a dead predecessor's write locks as if it had lost them itself**, for as long as a process has the
+//! locked file open on the old mount; see `losses.rs` for `flock`, and `handles.rs` for `fcntl`.
 //!
-//! The kernel does not list the locks of a FUSE file system, and the store cannot find them by mount. So each mount
-//! keeps a *lock list* in [`LISTS`], and holds a lock on that list while it runs. A list describes running processes,
-//! so it need not outlast a reboot. A mount finds only the holders in its own PID namespace.
+//! The kernel does not list a FUSE file system's locks, and the store cannot look them up by mount, so each mount keeps
+//! a *lock list* in [`LISTS`], and holds a lock on that list while it runs. A list describes running processes, so it
+//! need not survive a reboot. A mount can only find holders in its own PID namespace.
 
 use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File};
@@ -27,14 +27,14 @@ use super::keeper::Mount;
 use crate::model::inode::Ino;
 use crate::model::ranges::Kind;
 
-/// The directory of all lock lists. Their names are `MOUNT_POINT-DEVICE-RANDOM`, in hexadecimal digits.
+/// The directory that holds all lock lists. Their names have the form `MOUNT_POINT-DEVICE-RANDOM`, in hexadecimal.
 const LISTS: &str = "/run/yfs-mounts";
-/// Pause between two checks of the predecessors and of their holders.
+/// Interval between checks of the predecessors and their holders.
 const LOOK: Duration = Duration::from_millis(100);
-/// No file has this number. It marks the free slots of a list, and the handles that stand for inherited locks.
+/// An inode number that no file has. It marks free slots in a list, and the handles that represent inherited locks.
 const NO_FILE: Ino = Ino(0);
 
-/// The write locks that the processes of this mount believe they hold, including lost ones.
+/// The write locks that processes on this mount believe they hold, including lost ones.
 #[derive(Debug, Default)]
 pub(super) struct LockList {
     /// `None` before the file system is mounted, or if the list cannot be created.
@@ -45,7 +45,7 @@ pub(super) struct LockList {
     free_slots: Vec<u64>,
 }
 
-/// An entry of a lock list.
+/// An entry in a lock list.
 #[derive(Clone, Copy, Debug)]
 struct WriteLock {
     ino: Ino,
@@ -61,7 +61,7 @@ struct Predecessor {
     device: u64,
 }
 
-/// A descriptor of a locked file on a dead mount.
+/// A descriptor for a locked file on a dead mount.
 #[derive(Debug)]
 struct Holder {
     pid: u32,
@@ -69,7 +69,7 @@ struct Holder {
     link: PathBuf,
 }
 
-/// The lock of a dead mount, and the handle that stands for it on this mount.
+/// A dead mount's lock, and the handle that represents it on this mount.
 #[derive(Debug)]
 struct Inherited {
     lock: WriteLock,
@@ -78,8 +78,8 @@ struct Inherited {
 }
 
 impl Mount {
-    /// Inherits the write locks of the dead mounts at a directory, and watches their holders in the background. Call it
-    /// before this mount serves its first request. It blocks.
+    /// Inherits the write locks of dead mounts at a directory, and watches their holders in the background. This
+    /// blocks, and must be called before the mount serves its first request.
     pub(crate) fn inherit_locks(self: &Arc<Self>, directory: &Path) {
         let own = mount_point_id(directory);
         for entry in fs::read_dir(LISTS).into_iter().flatten().flatten() {
@@ -94,7 +94,7 @@ impl Mount {
         }
     }
 
-    /// Starts the lock list of this mount, which is mounted at a directory but does not serve yet.
+    /// Creates this mount's lock list, once it is mounted at a directory but before it serves requests.
     pub(crate) fn start_lock_list(&self, directory: &Path) {
         match create_list(directory) {
             Ok(file) => self.lock_list.lock().file = Some(file),
@@ -105,7 +105,7 @@ impl Mount {
         }
     }
 
-    /// Brings the lock list up to date after a process has locked or unlocked a range.
+    /// Updates the lock list after a process has locked or unlocked a range.
     pub(super) fn list_lock(&self, ino: Ino, range: Range) {
         let mut list = self.lock_list.lock();
         if self.lock_owners.lock().has_write_lock(ino, range) {
@@ -115,7 +115,7 @@ impl Mount {
         }
     }
 
-    /// Applies the loss of each of these locks whose file is still open.
+    /// Treats each of these locks as lost, if its file is still open.
     fn inherit(&self, predecessor: &Predecessor, locks: Vec<WriteLock>) -> Vec<Inherited> {
         let mut inherited = Vec::new();
         for lock in locks {
@@ -137,8 +137,8 @@ impl Mount {
         inherited
     }
 
-    /// Ends each inherited loss when its file is closed. `inherited` is `None` if the predecessor was still running,
-    /// which it can do for a long time after a lazy unmount.
+    /// Clears each inherited loss when its file is closed. `inherited` is `None` if the predecessor was still running,
+    /// which it can be for a long time after a lazy unmount.
     fn watch(&self, predecessor: &Predecessor, mut inherited: Option<Vec<Inherited>>) {
         while !inherited.as_ref().is_some_and(Vec::is_empty) {
             std::thread::sleep(LOOK);
@@ -165,12 +165,12 @@ impl Mount {
 }
 
 impl LockList {
-    /// The kernel has released a handle.
+    /// Called when the kernel has released a handle.
     pub(super) fn release(&mut self, ino: Ino, handle: HandleId) {
         self.remove(ino, |listed| listed.handle == handle);
     }
 
-    /// The mount stops. Its list stays only if a successor needs it.
+    /// Called when the mount stops. The list is only kept if a successor needs it.
     pub(super) fn close(&mut self) {
         if self.by_file.is_empty()
             && let Some((_, path)) = self.file.take()
@@ -243,7 +243,8 @@ impl Predecessor {
         Some((mount_point, Predecessor { list: File::open(&path).ok()?, path, device }))
     }
 
-    /// The listed locks, or `None` while the mount's process is running. Only the first success reads the list.
+    /// Returns the listed locks, or `None` while the mount's process is running. Only the first successful call reads
+    /// the list.
     fn locks_if_dead(&self) -> Option<Vec<WriteLock>> {
         self.list.try_lock_shared().ok()?;
         let mut bytes = Vec::new();
@@ -251,14 +252,14 @@ impl Predecessor {
         Some(bytes.as_chunks().0.iter().copied().filter_map(WriteLock::decode).collect())
     }
 
-    /// Removes the list if no mount will need it. Its own mount point may never be used again.
+    /// Removes the list if no mount will need it, since its own mount point may never be used again.
     fn remove_if_unused(&self) {
         if self.locks_if_dead().is_some_and(|locks| locks.into_iter().all(|lock| self.find_holder(lock).is_none())) {
             fs::remove_file(&self.path).unwrap_or_default();
         }
     }
 
-    /// Finds a descriptor that keeps a lock in use. Children share a lock of `flock`, so any process can have it.
+    /// Finds a descriptor that keeps a lock in use. Children share an `flock` lock, so any process could have it.
     fn find_holder(&self, lock: WriteLock) -> Option<Holder> {
         let in_process = |pid: u32| {
             let mut links = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten().map(|entry| entry.path());
@@ -272,33 +273,33 @@ impl Predecessor {
         std::iter::once(lock.pid).chain(pids).find_map(in_process)
     }
 
-    /// Whether a link in `/proc` leads to the file of a lock on this dead mount.
+    /// Whether a link in `/proc` points to the file of a lock on this dead mount.
     fn is_locked_file(&self, link: &Path, lock: WriteLock) -> bool {
         let Ok(found) = cached_attributes(link) else { return false };
-        // As for a lock that is lost in an outage, `flock` on a file without a name keeps no job out.
+        // As with a lock lost in an outage, `flock` on an unlinked file does not keep any job out.
         let excludes = lock.kind == Kind::Range || found.stx_nlink > 0;
-        // Another file system gets the same device number once the last file of the dead mount is closed.
+        // Another file system can get the same device number once the dead mount's last file is closed.
         let is_dead = || matches!(rustix::fs::statfs(link), Err(Errno::NOTCONN));
         device_of(&found) == self.device && found.stx_ino == lock.ino.0 && excludes && is_dead()
     }
 }
 
 impl Holder {
-    /// The path of the file. After a lazy unmount, it starts at the root of the old mount.
+    /// The file's path. After a lazy unmount, it is relative to the old mount's root.
     fn path(&self) -> String {
         let target = fs::read_link(&self.link).unwrap_or_default();
-        // The kernel counts a name as deleted after a failed lookup.
+        // The kernel shows a name as deleted after a failed lookup.
         target.to_string_lossy().trim_end_matches(" (deleted)").replace('\n', "\\n")
     }
 }
 
-/// Creates and locks the list of the file system that is mounted at a directory.
+/// Creates and locks the list for the file system that is mounted at a directory.
 fn create_list(directory: &Path) -> io::Result<(File, PathBuf)> {
     let device = device_of(&cached_attributes(directory)?);
     let name = format!("{:x}-{device:x}-{:x}", mount_point_id(directory), rand::random::<u64>());
     let path = Path::new(LISTS).join(name);
     DirBuilder::new().recursive(true).mode(0o700).create(LISTS)?;
-    // Another mount would remove a list that it finds unlocked, but it ignores this name.
+    // Other mounts remove lists that they find unlocked, but ignore this temporary name.
     let new = path.with_extension("new");
     let file = File::create_new(&new)?;
     file.lock()?;

@@ -1,7 +1,7 @@
-//! What a change of a file takes away from it, and what a caller may see.
+//! The privileges that a file loses when it is modified, and the attributes that a caller may see.
 //!
-//! The kernel applies most of these rules itself. It leaves out those for writes with direct I/O, and
-//! those for a set-group-id bit without the group's permission to execute.
+//! The kernel applies most of these rules itself, but not for direct I/O writes, or for a set-group-id bit without
+//! group execute permission.
 
 use std::fs;
 
@@ -9,30 +9,30 @@ use daemon::procfs::Status;
 
 use crate::model::inode::Inode;
 
-/// The extended attribute with the capabilities of a program. Each write removes it.
+/// The extended attribute that holds an executable's capabilities. Any write removes it.
 pub(crate) const CAPABILITIES: &[u8] = b"security.capability";
-/// Number of the capability to keep the set-user-id and set-group-id bits, from `linux/capability.h`.
+/// The capability to keep the set-user-id and set-group-id bits, from `linux/capability.h`.
 const CAP_FSETID: u32 = 4;
-/// Number of the capability to see the attributes `trusted.*`.
+/// The capability to see `trusted.*` attributes.
 const CAP_SYS_ADMIN: u32 = 21;
 
-/// The thread that has made a request.
+/// The thread that made a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Caller {
     pub(crate) uid: u32,
     pub(crate) gid: u32,
-    /// Id of the thread. 0 if it is not in the PID namespace of the mount.
+    /// The thread's id, or 0 if it is outside the mount's PID namespace.
     pub(crate) pid: u32,
 }
 
 impl Caller {
-    /// The mode of a file after a write of this caller, who lacks `CAP_FSETID`.
+    /// A file's mode after a write by this caller, who lacks `CAP_FSETID`.
     pub(crate) fn mode_after_write(self, inode: &Inode) -> u32 {
         let group = if inode.mode & libc::S_IXGRP != 0 { libc::S_ISGID } else { 0 };
         self.mode_after_change(inode) & !libc::S_ISUID & !group
     }
 
-    /// The mode of a file after this caller has changed its size or its owner.
+    /// A file's mode after this caller has changed its size or owner.
     pub(crate) fn mode_after_change(self, inode: &Inode) -> u32 {
         let has_bit = inode.mode & libc::S_ISGID != 0 && !inode.is_directory();
         let loses_bit = has_bit && !self.is_in_group(inode.gid) && !self.is_capable(CAP_FSETID);
@@ -52,8 +52,8 @@ impl Caller {
         self.gid == gid || self.status().is_some_and(|status| status.field("Groups").is_some_and(has_group))
     }
 
-    /// Whether the caller has a capability in the user namespace of the mount. If the thread cannot be
-    /// inspected, only root has it.
+    /// Whether the caller has a capability in the mount's user namespace. If the thread cannot be inspected, only root
+    /// is assumed to have it.
     fn is_capable(self, capability: u32) -> bool {
         let Some(set) = self.status().and_then(|status| status.mask("CapEff")) else {
             return self.uid == 0;

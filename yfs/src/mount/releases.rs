@@ -1,7 +1,7 @@
-//! Keeps a lock request behind the release of a handle that a process has already closed.
+//! Makes a lock request wait for the release of any handle that a process has already closed.
 //!
-//! `close` returns before the mount learns of the release, and the locks of `flock` end only after a write-back (K7).
-//! Without this order, `flock -n` could fail right after the previous holder has exited.
+//! `close` returns before the mount learns of the release, and `flock` locks are only released after a write-back (K7).
+//! Without this ordering, `flock -n` could fail right after the previous holder has exited.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +9,11 @@ use tokio::sync::watch;
 
 use crate::model::inode::Ino;
 
-/// The number of releases under way for each file that has any.
+/// The number of releases in progress, for each file that has any.
 #[derive(Debug, Default)]
 pub(super) struct Releases(watch::Sender<BTreeMap<Ino, usize>>);
 
-/// Counts as a release until it is dropped.
+/// Counts as a release in progress until it is dropped.
 pub(super) struct Release<'a> {
     all: &'a Releases,
     ino: Ino,
@@ -25,7 +25,7 @@ impl Releases {
         Release { all: self, ino }
     }
 
-    /// Waits until no handle of this file is being released. The caller must hold no inode.
+    /// Waits until none of this file's handles is being released. The caller must not hold any inodes.
     pub(super) async fn wait(&self, ino: Ino) {
         let mut counts = self.0.subscribe();
         counts.wait_for(|counts| !counts.contains_key(&ino)).await.expect("the sender is borrowed");

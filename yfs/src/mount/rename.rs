@@ -1,10 +1,10 @@
 //! Renaming, in all forms of `renameat2`.
 //!
-//! A directory must never be moved into itself. If two mounts moved two directories into each other
-//! at the same time, each move alone would be allowed. So a mount that moves a directory to another
-//! parent needs a lock that all mounts share. It acquires this lock before the locks of inodes.
+//! A directory must never be moved into itself. If two mounts moved two directories into each other at the same time,
+//! each move would look valid on its own. A mount that moves a directory to another parent therefore takes a global
+//! move lock, before it acquires any inode locks.
 //!
-//! The kernel answers some renames without a request: see `lookups.rs`.
+//! The kernel completes some renames without sending a request; see `lookups.rs`.
 
 use lock_client::{LockGuard, Mode};
 use rustix::io::Errno;
@@ -33,8 +33,8 @@ pub(crate) type At<'a> = (Ino, &'a Name);
 impl Session {
     /// Renames a file or directory.
     ///
-    /// Locks must be acquired in the order of the inode numbers. So it first looks both names up, then locks all
-    /// inodes, and starts again if a name has another inode by then.
+    /// Locks must be acquired in inode number order, so this first looks up both names, then locks all the inodes, and
+    /// starts over if a name refers to a different inode by then.
     pub(crate) async fn rename(&self, from: At<'_>, to: At<'_>, existing: Existing) -> Result<(), Errno> {
         self.log.room().await?;
         let (old_dir, old_name) = from;
@@ -68,8 +68,8 @@ impl Session {
         }
     }
 
-    /// Fails with `INVAL` if a rename would move a directory into itself. If a directory may change its parent, returns
-    /// the lock for moves, which the caller must keep until the rename is complete.
+    /// Fails with `INVAL` if a rename would move a directory into itself. If a directory may be changing its parent,
+    /// returns the move lock, which the caller must hold until the rename is complete.
     async fn prevent_cycle(
         &self,
         old_dir: Ino,
@@ -94,9 +94,9 @@ impl Session {
         Ok(Some(moves))
     }
 
-    /// Moves `source` from the directory `old` to `new`, in one log record, which the store executes atomically.
-    /// `target` is the inode that has the new name, and `held` has all these inodes with their locks. The errors are
-    /// those of rename(2).
+    /// Moves `source` from directory `old` to `new` in a single log record, which the store executes atomically.
+    /// `target` is the inode that currently has the new name, and `held` contains all these inodes with their locks.
+    /// The errors are those of rename(2).
     fn rename_held(
         &self,
         held: &[Held],
@@ -109,7 +109,7 @@ impl Session {
         match (target, existing) {
             (Some(_), Existing::Keep) => return Err(Errno::EXIST),
             (None, Existing::Exchange) => return Err(Errno::NOENT),
-            // Two names of one file: POSIX requires that nothing happens.
+            // Both names refer to the same file, so POSIX requires that nothing happens.
             (Some(target), _) if target.ino() == source.ino() => return Ok(()),
             (Some(target), Existing::Replace) => {
                 // A directory can replace only an empty directory, and a file only a file.
@@ -124,8 +124,8 @@ impl Session {
         held.iter().try_for_each(Held::check)?;
 
         let mut edit = Edit::new(self, held);
-        // Entries keep their places in the order of the listing where possible. A running listing then returns each
-        // file once, and does not miss a name that is replaced. Without a place, an entry goes to the end.
+        // Entries keep their positions in the listing where possible, so that a listing in progress returns each file
+        // once, and does not miss a replaced name. An entry without a position goes to the end.
         let old_place = edit.remove_entry(old, old_name, source);
         let mut new_place = if old.ino() == new.ino() { old_place } else { None };
         if let Some(target) = target {
@@ -136,7 +136,7 @@ impl Session {
                     edit.add_entry(old, old_name, target, old_place);
                     edit.update(target, |inode| set_parent(&mut inode.extra, old.ino()));
                 }
-                // `Keep` with a target has returned an error above.
+                // `Keep` with a target has already returned an error above.
                 Existing::Replace | Existing::Keep => edit.unlink(target),
             }
         }
@@ -146,7 +146,7 @@ impl Session {
         Ok(())
     }
 
-    /// The entry of a name. It can change afterwards.
+    /// Returns the entry for a name, which can change afterwards.
     async fn peek(&self, (dir, name): At<'_>) -> Result<Option<Entry>, Errno> {
         let held = self.hold_directory(dir, Mode::Exclusive).await?;
         self.entry(&held, name).await
@@ -158,8 +158,8 @@ impl Session {
         acquired.map_err(|error| refused("the directory tree for a rename", &error))
     }
 
-    /// Fails if `dir` is the inode or a directory below it. The caller holds the lock for moves, so no
-    /// directory changes its parent meanwhile.
+    /// Fails if `dir` is the inode or one of its descendants. The caller holds the move lock, so no directory can
+    /// change its parent in the meantime.
     async fn check_ancestors(&self, ino: Ino, dir: Ino) -> Result<(), Errno> {
         let mut next = dir;
         while next != Ino::ROOT {
@@ -175,13 +175,14 @@ impl Session {
     }
 }
 
-/// Fails if the directory `new` was removed, or if a rename would give one of the two directories too many links.
+/// Fails if the directory `new` has been removed, or if the rename would give either directory too many links.
 fn check_link_counts(old: &Held, new: &Held, source: &Held, target: Option<&Held>) -> Result<(), Errno> {
     if new.inode().links == 0 {
         return Err(Errno::NOENT);
     }
 
-    // Each subdirectory is a link of its parent. So a parent gains one only if it gets a directory and loses none.
+    // Each subdirectory adds a link to its parent, so a parent only gains one if it gets a directory without losing
+    // one.
     let source_is_directory = source.inode().is_directory();
     let target_is_directory = target.is_some_and(|target| target.inode().is_directory());
     if old.ino() == new.ino() || source_is_directory == target_is_directory {

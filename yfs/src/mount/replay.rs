@@ -1,15 +1,15 @@
-//! Replays the log of an ended session in the next one.
+//! Replays an ended session's log in the next session.
 //!
-//! **A living mount drops a change only if another mount has used an inode of that change or of an earlier one.**
+//! **A live mount only drops a change if another mount has used an inode involved in that change or an earlier one.**
 //!
-//! 1. The mount opens a new session, which does not serve yet.
-//! 2. It asks how many records of the old session the store has executed, because an answer may have been lost.
-//! 3. It appends the other records to the new log, with their old fencing tokens and without acquiring locks.
-//!    Extents get new names and are stored again. The store refuses the first record with a conflict (Y13).
-//! 4. The session serves when the store has all records, and `taking_back.rs` has checked the file locks.
+//! 1. The mount opens a new session, which is not active yet.
+//! 2. It asks how many of the old session's records the store has executed, because a response may have been lost.
+//! 3. It appends the remaining records to the new log, with their old fencing tokens and without acquiring locks.
+//!    Extents get new ids and are stored again. The store rejects the first record that conflicts (Y13).
+//! 4. The session becomes active once the store has all the records, and `taking_back.rs` has checked the file locks.
 //!
-//! If the new session ends before, the next one repeats these steps. After a refusal, step 2 tells it exactly
-//! which records are lost. So the store always has a beginning of the log, as after a crash.
+//! If the new session ends before that, the next one repeats these steps. After a rejection, step 2 tells it exactly
+//! which records are lost, so the store always has a prefix of the log, as it would after a crash.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,17 +24,18 @@ use crate::model::service::Refusal;
 use crate::plural::counted;
 
 impl Mount {
-    /// Moves the changes of the earlier session to the log of a new one, and lets that log get the notes about open
-    /// files. If this is cancelled, the earlier session keeps its changes.
+    /// Moves the previous session's changes to a new session's log, and directs the notes about open files to that log.
+    /// If this is cancelled, the previous session keeps its changes.
     pub(super) async fn take_over(&self, session: &Arc<Session>) {
         let earlier = self.latest.lock().clone();
         let executed = match &earlier {
             Some(earlier) if earlier.log.has_changes() => self.count_executed(earlier).await,
-            // Nothing needs a replay. A change that still reaches the old log is reported as lost, with this reason.
+            // There is nothing to replay. A change that still reaches the old log is reported as lost, with this
+            // reason.
             _ => Err("the mount had lost its session".into()),
         };
 
-        // A mount that stops must find the changes in one of the two logs, so this mutex is held until the end.
+        // A stopping mount must find the changes in one of the two logs, so hold this mutex until the end.
         let mut latest = self.latest.lock();
         let mut changes = Vec::new();
         if let Some(earlier) = earlier {
@@ -42,8 +43,9 @@ impl Mount {
             changes = earlier.log.close(executed);
         }
 
-        // A program may have changed a file after the removal of its last name. The store keeps such a file only while
-        // a mount has it open (Y4). So it is opened for the replay, and closed after it unless a program uses it.
+        // An application may have changed a file after its last name was removed. The store only keeps such a file
+        // while a mount has it open (Y4), so open it for the replay, and close it afterwards unless an application is
+        // using it.
         let unnamed = unnamed_inodes(&changes);
         for ino in &unnamed {
             session.log.append_note(Change::Open(*ino));
@@ -61,13 +63,13 @@ impl Mount {
         *latest = Some(Arc::clone(session));
     }
 
-    /// Reports the changes that the store may lack as lost, because no further session will replay them.
+    /// Reports the changes that the store may be missing as lost, because no further session will replay them.
     pub(crate) fn give_up_changes(&self, reason: &str) {
         let latest = self.latest.lock().clone();
         latest.inspect(|session| drop(session.log.close(Err(reason.into()))));
     }
 
-    /// Logs a warning if the store has no replays.
+    /// Logs a warning if the store does not support replays.
     pub(super) async fn warn_without_replays(self: Arc<Self>) {
         let counted = self.store.count_executed(MountId(0)).await;
         if matches!(counted, Err(StoreError::Refused(Refusal::Denied(_)))) {
@@ -77,10 +79,10 @@ impl Mount {
         }
     }
 
-    /// Number of the records of an ended session that the store has executed, or the reason why it is unknown.
+    /// Returns how many of an ended session's records the store has executed, or the reason why that is unknown.
     async fn count_executed(&self, ended: &Session) -> Result<u64, String> {
         loop {
-            // Only the number of a removed mount is final.
+            // The count is only final once the mount has been removed.
             let counted = match self.store.execute(&ended.removal()).await {
                 Ok(_) => self.store.count_executed(ended.mount).await,
                 Err(error) => Err(error),
@@ -98,7 +100,7 @@ impl Mount {
     }
 }
 
-/// The inodes that have no name after one of these records.
+/// The inodes that one of these records leaves without a name.
 fn unnamed_inodes(records: &[(Record, NewExtents)]) -> BTreeSet<Ino> {
     let changes = records.iter().flat_map(|(record, _)| &record.changes);
     let unnamed = changes.filter_map(|change| match change {

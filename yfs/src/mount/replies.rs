@@ -1,7 +1,7 @@
-//! Sends the results of operations to the kernel.
+//! Sends operation results to the kernel.
 //!
-//! Another mount can change everything at any time. So the kernel must not cache names.
-//! `kernel_cache.rs` explains how long it may keep attributes, and `page_cache.rs` how long data.
+//! Another mount can change anything at any time, so the kernel must not cache names. `kernel_cache.rs` explains how
+//! long it may cache attributes, and `page_cache.rs` does the same for data.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -22,14 +22,14 @@ use crate::model::limits::{BLOCK_BYTES, NAME_MAX_BYTES, SPACE_BYTES};
 use crate::model::ranges::RangeLock;
 use crate::model::service::Details;
 
-/// The kernel must not keep an answer.
+/// Tells the kernel not to cache a reply.
 const NO_TIME: Duration = Duration::ZERO;
 /// Always the same, because inode numbers are never reused.
 const GENERATION: Generation = Generation(0);
-/// Number of places that `.` and `..` take at the start of a listing.
+/// Number of positions that `.` and `..` take up at the start of a listing.
 pub(super) const DOTS: u64 = 2;
 
-/// Sends a result of type `T` as the answer to a request of the kernel.
+/// Sends a result of type `T` as the reply to a kernel request.
 pub(super) trait Reply<T>: Send + 'static {
     fn send(self, result: Result<T, Errno>);
 }
@@ -40,11 +40,11 @@ pub(super) struct OpenDirectory(pub(super) HandleId);
 /// An opened file.
 pub(super) struct OpenFile(pub(super) HandleId);
 
-/// The value of an extended attribute or the list of their names, and the size of the caller's
-/// buffer. With size 0, the caller asks only for the length.
+/// An extended attribute's value or the list of attribute names, and the size of the caller's buffer. A size of 0 means
+/// that the caller only wants the length.
 pub(super) struct AttributeData(pub(super) Vec<u8>, pub(super) u32);
 
-/// A part of a directory. The reply contains what fits.
+/// A batch of directory entries. The reply contains as many as fit.
 pub(super) struct Listed {
     pub(super) dir: INodeNo,
     pub(super) offset: u64,
@@ -56,13 +56,13 @@ pub(super) struct Space {
     pub(super) used: Used,
     /// Free space on the disks in bytes.
     pub(super) free_disk: u64,
-    /// Free space for the data of large files in bytes.
+    /// Free space for large files' data, in bytes.
     pub(super) free_data: u64,
     pub(super) details: Details,
 }
 
-/// Implements [`Reply`] for types of fuser. Each line says how a result is sent. Errors are sent in
-/// the same way for all types.
+/// Implements [`Reply`] for fuser's reply types. Each line says how to send a result, while errors are sent the same
+/// way for all types.
 macro_rules! reply {
     ($($reply:ident($result:ty): |$self:pat_param, $value:pat_param| $send:expr;)*) => {
         $(impl Reply<$result> for $reply {
@@ -112,7 +112,7 @@ reply! {
 }
 
 fn add_space(reply: ReplyStatfs, Space { used, free_disk, free_data, details }: Space) {
-    /// An inode with its entry takes about half a KiB.
+    /// An inode and its entry take up about half a KiB.
     const INODE_BYTES: u64 = 512;
     let block = BLOCK_BYTES as u64;
     let totals = details.totals;
@@ -148,7 +148,7 @@ fn lent_attributes(lent: &Attributes) -> FileAttr {
     FileAttr { blocks: lent.filled_bytes.div_ceil(512), ..attributes(lent.ino, &lent.inode) }
 }
 
-/// Attributes that the kernel does not keep. They count holes as blocks.
+/// Attributes that the kernel does not cache. Their block count includes holes.
 fn attributes(ino: Ino, inode: &Inode) -> FileAttr {
     FileAttr {
         ino: INodeNo(ino.0),

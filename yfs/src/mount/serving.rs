@@ -1,7 +1,7 @@
-//! Runs the operations of the kernel's requests, and answers them.
+//! Runs the operations for kernel requests, and replies to them.
 //!
-//! A request that finds everything in the caches is answered on the thread that has read it. This
-//! saves the time to wake another thread. A request that has to wait becomes a task of the runtime.
+//! A request that can be served entirely from the caches is answered on the thread that read it, which avoids waking
+//! another thread. A request that has to wait is spawned as a task.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -28,24 +28,24 @@ use crate::model::inode::{Ino, Name};
 
 type Waits = Mutex<HashMap<RequestId, Arc<Notify>>>;
 
-/// A mount as the kernel uses it.
+/// The kernel's interface to a mount.
 #[derive(Debug)]
 pub(crate) struct FileSystem {
     pub(super) mount: Arc<Mount>,
     runtime: Handle,
-    /// The changes that are stored before they are answered.
+    /// The kinds of change that must be stored before replying.
     synchronous: Changes,
-    /// Requests that wait for locks on files. A signal ends them.
+    /// Requests that are waiting for file locks. A signal interrupts them.
     pub(super) waits: Arc<Waits>,
 }
 
-/// Kinds of changes. Each includes those before it.
+/// Kinds of change. Each variant includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Changes {
     None,
-    /// Changes of directories.
+    /// Changes to directories.
     Names,
-    /// Also changes of data and attributes.
+    /// Changes to data and attributes as well.
     All,
 }
 
@@ -54,7 +54,7 @@ impl FileSystem {
         FileSystem { mount, runtime, synchronous, waits: Arc::default() }
     }
 
-    /// Answers a request with the result of a task. The task is dropped if the thread with this id gives up.
+    /// Replies to a request with the result of a task. The task is dropped if the thread with this id gives up.
     pub(super) fn answer<T, F>(&self, thread: u32, reply: impl Reply<T>, task: impl FnOnce(Arc<Mount>) -> F)
     where
         F: Future<Output = Result<T, Errno>> + Send + 'static,
@@ -89,10 +89,10 @@ impl FileSystem {
         });
     }
 
-    /// Ends a handle, and answers without waiting for its locks to be removed.
+    /// Releases a handle, and replies without waiting for its locks to be removed.
     ///
-    /// The kernel sends only a few background requests at a time. Releases and write-backs are both of that kind, so
-    /// unanswered releases could block the write-backs that they wait for (K7).
+    /// The kernel only sends a few background requests at a time. Releases and write-backs are both background
+    /// requests, so outstanding releases could block the very write-backs that they are waiting for (K7).
     pub(super) fn release_handle(&self, ino: Ino, handle: HandleId, reply: ReplyEmpty) {
         let mount = Arc::clone(&self.mount);
         // The kernel ignores the result of a release.
@@ -108,7 +108,7 @@ impl FileSystem {
         }
     }
 
-    /// Runs an operation and answers the request.
+    /// Runs an operation and replies to the request.
     pub(super) fn serve<T, A, F>(
         &self,
         request: &Request,
@@ -126,8 +126,8 @@ impl FileSystem {
         });
     }
 
-    /// Like [`FileSystem::serve`], for a step on the way to a file. It also serves a barred process, because a failed
-    /// lookup makes the kernel drop the name for all processes, with the mounts below it.
+    /// Like [`FileSystem::serve`], for a step in path resolution. It serves barred processes too, because a failed
+    /// lookup makes the kernel drop the name for all processes, along with any mounts below it.
     pub(super) fn resolve<T, A, F>(
         &self,
         request: &Request,
@@ -166,7 +166,7 @@ impl FileSystem {
         });
     }
 
-    /// Whether the options `sync` or `dirsync` cover this kind of change.
+    /// Whether the `sync` or `dirsync` option covers this kind of change.
     pub(super) fn is_synchronous(&self, kind: Changes) -> bool {
         kind <= self.synchronous
     }
@@ -215,14 +215,14 @@ impl FileSystem {
             let releases = &mount.releases;
             let lock = |session: Arc<Session>| async move {
                 session.handles.check_not_barred(thread, Some(range.owner))?;
-                // A request that waits for the lock anyway must not lose its place among the waiters.
+                // A request that is going to wait for the lock anyway must not lose its place in the queue.
                 if !waits {
                     releases.wait(file).await;
                 }
                 session.lock_range(file, range, is_write, waits).await
             };
             let locked = async {
-                // A read lock can replace a write lock of the same owner.
+                // A read lock can replace the same owner's write lock.
                 if !is_write {
                     mount.write_back_before_unlock(file, range).await?;
                 }
@@ -234,14 +234,14 @@ impl FileSystem {
                 () = wait.signal.notified() => return Err(Errno::INTR),
             }
             mount.list_lock(file, range);
-            // A signal does not end this wait (K7), because the caller already has the lock.
+            // A signal does not interrupt this wait (K7), because the caller already has the lock.
             mount.pages.finish_drops().await;
             Ok(())
         });
     }
 }
 
-/// An entry of [`FileSystem::waits`], which ends with the request.
+/// An entry in [`FileSystem::waits`], which is removed when the request finishes.
 struct Wait {
     all: Arc<Waits>,
     id: RequestId,

@@ -1,9 +1,8 @@
-//! One session of a mount with the lock service. The store knows each session as a separate mount.
+//! One of a mount's sessions with the lock service. The store treats each session as a separate mount.
 //!
-//! An operation holds the locks of all inodes that it uses until it is finished. It acquires them
-//! in ascending order of inode numbers, so two mounts never wait for each other. While it holds
-//! them, it can use and change the caches of these inodes. Before the lock service gives a lock to
-//! another mount, [`Session::give_up`] writes the log.
+//! An operation holds the locks on all the inodes that it uses until it has finished, and can read and change their
+//! caches in the meantime. It acquires them in ascending inode order, so two mounts never deadlock. Before the lock
+//! service grants a lock to another mount, [`Session::give_up`] flushes the log.
 
 use std::collections::HashMap;
 use std::fmt::Display;
@@ -38,13 +37,13 @@ use crate::model::inode::{Ino, Inode, Time};
 use crate::model::limits::{ASKS_MAX, DISK_RESERVE_BYTES, OPERATION_TIMEOUT, PENDING_MAX_BYTES, SPACE_BYTES};
 use crate::model::service::{Ask, Fetch, FoundInode, Refusal, StoreAnswer};
 
-/// Number of cached inodes. If there are more, those that are not in use are dropped.
+/// Maximum number of cached inodes. Beyond this, those that are not in use are evicted.
 const NODES_MAX: usize = 100_000;
-/// Data blocks that are cached between two cleanings: 128 MiB.
+/// Number of data blocks (128 MiB) that are cached between cleanups.
 const BLOCKS_MAX: usize = 8192;
-/// Longest wait for inodes that a program does not need yet. Another mount may use one of them.
+/// How long to wait for inodes that the application does not need yet. Another mount may be using one of them.
 const PREFETCH_MAX: Duration = Duration::from_secs(1);
-/// Wait for a lock after which its holder may be stuck: see `isolation.rs`.
+/// How long to wait for a lock before suspecting that its holder is stuck; see `isolation.rs`.
 const LONG_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
@@ -57,26 +56,26 @@ pub(crate) struct Session {
     pub(super) losses: Arc<Losses>,
     pub(crate) locks: LockClient,
     pub(crate) mount: MountId,
-    /// Start of the names of this file system's locks.
+    /// The prefix of this file system's lock names.
     pub(crate) prefix: String,
-    /// Cluster of the lock service.
+    /// The lock service's cluster id.
     pub(super) lock_cluster: u128,
     pub(crate) log: Arc<Log>,
     pub(crate) numbers: Numbers,
     pub(crate) open_files: Arc<OpenFiles>,
-    /// Owners of locks on ranges of files.
+    /// Owners of byte-range locks.
     pub(super) lock_owners: Arc<Mutex<Owners>>,
-    /// Permits for the prefetches of listings.
+    /// Permits for listing prefetches.
     pub(super) prefetches: Arc<Semaphore>,
-    /// The entries that large directories had when their listings began.
+    /// Snapshots of large directories, taken when their listings started.
     pub(super) listings: Mutex<HashMap<HandleId, Arc<Listing>>>,
     pub(super) untidy: Arc<Untidy>,
-    /// The lease has ended and may still be renewed.
+    /// Whether the lease has expired but may still be renewed.
     pub(super) is_suspended: Arc<AtomicBool>,
-    /// Each operation that has waited long for a lock has a clone.
+    /// Every operation that has been waiting a long time for a lock holds a clone.
     long_waits: Arc<()>,
     nodes: Mutex<HashMap<Ino, Arc<Node>>>,
-    /// Data blocks that were cached since the last cleaning.
+    /// Number of data blocks cached since the last cleanup.
     cached_blocks: AtomicUsize,
 }
 
@@ -125,7 +124,8 @@ impl Session {
         self.copies.free_bytes().saturating_sub(DISK_RESERVE_BYTES)
     }
 
-    /// Free space for the data of large files. A bucket does not report any, so it counts as 1 PiB until it is full.
+    /// Free space for large files' data. A bucket does not report its free space, so it counts as 1 PiB until it is
+    /// full.
     pub(crate) fn free_data_bytes(&self) -> u64 {
         match self.copies.bucket().filter(|_| self.check_space().is_ok()) {
             Some(_) if self.log.is_bucket_full() => 0,
@@ -134,7 +134,7 @@ impl Session {
         }
     }
 
-    /// Whether single blocks should go to the disk, because the memory of the store is half full.
+    /// Whether even single blocks should go to disk, because the store's memory is half full.
     pub(crate) fn saves_memory(&self) -> bool {
         self.log.used().memory > SPACE_BYTES / 2
     }
@@ -143,8 +143,8 @@ impl Session {
         format!("{}/{ino}", self.prefix)
     }
 
-    /// Acquires the lock of an inode and loads its cache. Fails with `STALE` if the inode does not
-    /// exist, or if it has no name and no program uses it.
+    /// Acquires an inode's lock and loads its cache. Fails with `STALE` if the inode does not exist, or if it has no
+    /// name and no application is using it.
     pub(crate) async fn hold(&self, ino: Ino, mode: Mode) -> Result<Held, Errno> {
         let held = match self.acquire(ino, mode).await?.with_cache() {
             Ok(held) => held,
@@ -156,7 +156,7 @@ impl Session {
 
     async fn hold_loaded(&self, locked: Locked) -> Result<Held, Errno> {
         let node = Arc::clone(&locked.node);
-        // Another operation that shares the lock may load the inode at this moment.
+        // Another operation that shares the lock may be loading the inode right now.
         let _loading = node.loading.lock().await;
         match locked.with_cache() {
             Ok(held) => Ok(held),
@@ -167,7 +167,7 @@ impl Session {
         }
     }
 
-    /// Acquires the locks of several inodes exclusively, in ascending order.
+    /// Acquires exclusive locks on several inodes, in ascending order.
     pub(crate) async fn hold_all(&self, inodes: &[Ino]) -> Result<Vec<Held>, Errno> {
         let mut sorted = inodes.to_vec();
         sorted.sort_unstable();
@@ -179,7 +179,7 @@ impl Session {
         Ok(held)
     }
 
-    /// Acquires the lock of an inode that this mount has reserved, and sets its first state.
+    /// Acquires the lock on an inode that this mount has reserved, and sets its initial state.
     pub(crate) async fn hold_new(&self, inode: Inode) -> Result<Held, Errno> {
         let ino = self.numbers.next(self).await?;
         let locked = self.acquire(ino, Mode::Exclusive).await?;
@@ -187,11 +187,10 @@ impl Session {
         locked.with_cache().map_err(|_| Errno::IO)
     }
 
-    /// Acquires and loads inodes that a program will probably use next. Ignores inodes that cannot be
-    /// loaded soon.
+    /// Acquires and loads inodes that the application will probably use next, skipping any that cannot be loaded soon.
     ///
-    /// The locks do not arrive in order. So each guard is dropped as soon as it arrives. Otherwise two
-    /// mounts could wait for each other.
+    /// The locks are not granted in order, so each guard is dropped as soon as it arrives. Otherwise, two mounts could
+    /// deadlock.
     pub(crate) async fn prefetch(&self, inodes: Vec<Ino>, mode: Mode) {
         let inodes: Vec<Ino> = inodes.into_iter().filter(|ino| !self.is_cached(*ino, mode)).collect();
         join_all(inodes.chunks(ASKS_MAX).map(async |some| {
@@ -213,7 +212,7 @@ impl Session {
         self.hold_cached(ino, mode).is_some()
     }
 
-    /// Returns an inode if that needs no wait.
+    /// Holds an inode, if that is possible without waiting.
     pub(super) fn hold_cached(&self, ino: Ino, mode: Mode) -> Option<Held> {
         self.lock_cached(ino, mode)?.with_cache().ok()
     }
@@ -232,7 +231,7 @@ impl Session {
         if mode == Mode::Exclusive
             && let Some(shared) = node.lock.acquire_cached(Mode::Shared)
         {
-            // The upgrade succeeds only if no other mount has the lock. So the cache is still right after it.
+            // The upgrade only succeeds if no other mount has the lock, so the cache is still valid afterwards.
             let before = shared.token().0;
             if let Ok(Ok(guard)) = self.wait_for_lock(timeout(OPERATION_TIMEOUT, shared.upgrade())).await {
                 if let Some(cache) = &*node.cache.lock() {
@@ -247,14 +246,14 @@ impl Session {
         self.acquire_anew(node, mode).await
     }
 
-    /// Acquires a lock, and releases it first if this mount has it in another mode.
+    /// Acquires a lock, first releasing it if this mount holds it in another mode.
     async fn acquire_anew(&self, node: Arc<Node>, mode: Mode) -> Result<Locked, Errno> {
         let acquired = self.wait_for_lock(node.lock.acquire_timeout(mode, OPERATION_TIMEOUT)).await;
         let guard = acquired.map_err(|error| refused(format_args!("inode {}", node.ino), &error))?;
         Ok(Locked { node, guard })
     }
 
-    /// Waits for a lock that another mount may have.
+    /// Waits for a lock that another mount may be holding.
     pub(super) async fn wait_for_lock<T>(&self, acquire: impl Future<Output = T>) -> T {
         let mut acquire = std::pin::pin!(acquire);
         if let Ok(result) = timeout(LONG_WAIT, &mut acquire).await {
@@ -276,7 +275,7 @@ impl Session {
         if nodes.len() >= NODES_MAX {
             let written = self.log.written();
             let writable = self.handles.writable_files();
-            // The next session needs the last change of each file that may have changed pages (K5).
+            // The next session needs the last change time of every file that may have dirty pages (K5).
             nodes
                 .retain(|ino, node| Arc::strong_count(node) > 1 || !node.is_written(written) || writable.contains(ino));
         }
@@ -287,16 +286,16 @@ impl Session {
         Ok(node)
     }
 
-    /// Reads inodes from the store into their caches, with one request. Those that do not exist stay without a cache.
+    /// Loads inodes from the store into their caches, in a single request. Those that do not exist get no cache.
     async fn load(&self, locked: &[Locked]) -> Result<(), Errno> {
         let locks = locked.iter().map(|locked| (locked.node.ino, locked.token())).collect();
         let mut asks: Vec<Ask> = locked.iter().map(|locked| Ask::Inode(locked.node.ino)).collect();
-        // The number of blocks shows whether a file has holes. Only a store with a database knows this question.
+        // The block count shows whether a file has holes. Only a store with a database supports this query.
         if self.copies.has_database() {
             asks.extend(locked.iter().map(|locked| Ask::BlockCount(locked.node.ino)));
         }
 
-        // The answers have the order of the questions: all inodes, then all numbers of blocks.
+        // The answers are in query order: all the inodes, followed by all the block counts.
         let mut answers = self.ask(locks, asks).await?;
         let mut counts = answers.split_off(locked.len().min(answers.len())).into_iter();
         for (locked, answer) in locked.iter().zip(answers) {
@@ -304,8 +303,8 @@ impl Session {
                 Some(StoreAnswer::BlockCount(count)) => Some(count),
                 _ => None,
             };
-            // Another operation may have loaded the inode meanwhile, under this grant or a later one. Its cache stays,
-            // because it may be newer than this answer.
+            // Another operation may have loaded the inode in the meantime, under this grant or a later one. Keep its
+            // cache, because it may be newer than this response.
             let is_loaded = locked.node.cache.lock().as_ref().is_some_and(|cache| cache.lock().token >= locked.token());
             if let StoreAnswer::Inode(Some(found)) = answer
                 && !is_loaded
@@ -316,8 +315,8 @@ impl Session {
         Ok(())
     }
 
-    /// Reads the present state of an inode. The store does not count this as a use,
-    /// so it cannot end the replay of another mount. No program may get the result.
+    /// Reads an inode's current state. The store does not count this as using the inode, so it cannot stop another
+    /// mount's replay. The result must never be passed to an application.
     pub(super) async fn inspect(&self, ino: Ino) -> Result<Option<Box<FoundInode>>, Errno> {
         let locked = self.acquire(ino, Mode::Shared).await?;
         self.flush_file(ino).await?;
@@ -329,19 +328,19 @@ impl Session {
         }
     }
 
-    /// The time of the last known change of an inode, and whether the inode is cached. The session may have ended.
+    /// The time of an inode's last known change, and whether the inode is cached. The session may have ended.
     pub(super) fn last_change(&self, ino: Ino) -> (Option<Time>, bool) {
         let Some(node) = self.nodes.lock().get(&ino).cloned() else { return (None, false) };
         let cached = node.cache.lock().as_ref().map(|cache| cache.lock().inode.changed);
         (cached.or(*node.seen_change.lock()), cached.is_some())
     }
 
-    /// Asks the store about a held inode.
+    /// Queries the store about a held inode.
     pub(crate) async fn fetch(&self, held: &Held, ask: Ask) -> Result<StoreAnswer, Errno> {
         self.fetch_under(&held.grant(), ask).await
     }
 
-    /// Asks the store about an inode that may not be held any more.
+    /// Queries the store about an inode that may no longer be held.
     pub(super) async fn fetch_under(&self, grant: &Grant, ask: Ask) -> Result<StoreAnswer, Errno> {
         let answers = self.ask(vec![(grant.ino, grant.token)], vec![ask]).await?;
         answers.into_iter().next().ok_or(Errno::IO)
@@ -357,15 +356,14 @@ impl Session {
         })
     }
 
-    /// Called before the lock service gives an inode's lock to another mount.
+    /// Called before the lock service grants an inode's lock to another mount.
     pub(crate) async fn give_up(&self, revocation: &Revocation) -> Result<(), FlushError> {
         let number = revocation.name.as_str().rsplit('/').next().and_then(|ino| ino.parse().ok());
         let Some(ino) = number.map(Ino) else { return Ok(()) };
         if revocation.to.is_none() {
             self.kernel.reclaim(ino);
             self.pages.begin_drop(ino);
-            // The store learns that the inode is in use. Another mount can then remove the name, but not
-            // the inode.
+            // Tell the store that the inode is in use, so that another mount can remove the name but not the inode.
             self.flush(ino, self.open_files.note(ino)).await?;
             self.pages.dropped_or_blocked(ino).await;
         }
@@ -382,7 +380,7 @@ impl Session {
         self.log.flush(ino, upto).await.map_err(|_| FlushError::new("the store is not accepting this mount's changes"))
     }
 
-    /// A program opens a held inode.
+    /// Opens a held inode for an application.
     pub(crate) fn open(&self, held: &Held, can_write: bool) -> Result<HandleId, Errno> {
         self.open_files.open(held)?;
         Ok(self.handles.open(held.ino(), can_write))
@@ -393,18 +391,18 @@ impl Session {
         self.nodes.lock().get(&ino).map_or(0, |node| node.last_record.load(Ordering::Acquire))
     }
 
-    /// Waits until the store has all changes of an inode.
+    /// Waits until the store has all changes to an inode.
     pub(super) async fn flush_file(&self, ino: Ino) -> Result<(), Errno> {
         self.log.flush(ino, self.last_record(ino)).await
     }
 
-    /// Notes that data blocks were cached.
+    /// Records that data blocks were added to the cache.
     pub(crate) fn count_blocks(&self, count: usize) {
         self.cached_blocks.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// Drops cached blocks if there are too many. The blocks of a file that is being changed become overdue
-    /// instead, see [`Session::hold_data`]. So the caller should not hold an inode.
+    /// Drops cached blocks if there are too many. The caller should not hold any inodes, because the blocks of a file
+    /// that is being changed are marked as overdue instead; see [`Session::hold_data`].
     pub(crate) fn clean_blocks(&self) {
         if self.cached_blocks.load(Ordering::Relaxed) <= BLOCKS_MAX {
             return;
@@ -424,12 +422,12 @@ impl Session {
         }
     }
 
-    /// Holds a file for an operation that adds blocks to its cache. Drops overdue blocks first, so that the
-    /// cache of a file that keeps changing cannot grow.
+    /// Holds a file for an operation that adds blocks to its cache. Overdue blocks are dropped first, so that the cache
+    /// of a constantly changing file cannot grow without bound.
     pub(super) async fn hold_data(&self, ino: Ino, mode: Mode) -> Result<Held, Errno> {
         let held = self.hold(ino, mode).await?;
         let are_overdue = held.cache().blocks.are_overdue;
-        // The blocks can be dropped only if the store has them. No other operation changes the file now.
+        // The blocks can only be dropped once the store has them. No other operation is changing the file now.
         if are_overdue && self.flush_file(ino).await.is_ok() {
             held.cache().forget_blocks();
         }
@@ -437,12 +435,12 @@ impl Session {
     }
 }
 
-/// Whether these flags of `open` allow writes.
+/// Whether these `open` flags allow writing.
 pub(super) fn can_write(flags: i32) -> bool {
     flags & libc::O_ACCMODE != libc::O_RDONLY
 }
 
-/// Maps an error of the lock client.
+/// Converts a lock client error to an errno.
 pub(super) fn refused(what: impl Display, error: &AcquireError) -> Errno {
     if matches!(error, AcquireError::SessionLost | AcquireError::Closed) {
         return INTERRUPTED;
@@ -451,7 +449,7 @@ pub(super) fn refused(what: impl Display, error: &AcquireError) -> Errno {
     if matches!(error, AcquireError::Timeout { .. }) { TIMED_OUT } else { Errno::IO }
 }
 
-/// Maps an error of the store.
+/// Converts a store error to an errno.
 pub(crate) fn unavailable(error: &StoreError) -> Errno {
     // Another mount has the lock, or has recovered this session.
     if matches!(error, StoreError::Refused(Refusal::Denied(_))) {

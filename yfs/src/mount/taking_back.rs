@@ -1,26 +1,27 @@
-//! Takes back the file locks and the pages of an ended session, after the replay of its log.
+//! Reclaims an ended session's file locks and pages, after its log has been replayed.
 //!
-//! **A file lock outlasts a session only if no other mount has had a conflicting lock (Y14).** A change by another
-//! mount also ends it, if this mount had the file in its cache or has pages of it.
+//! **A file lock only survives its session if no other mount has held a conflicting lock (Y14).** It is also lost if
+//! another mount changes the file, provided that this mount had the file cached or has pages for it.
 //!
-//! **A lock that the store still lists excludes others until it is unlocked or closed, even if it has ended for its
-//! holder.** The holder may never use the descriptor again, as with `flock lockfile job`, so its job keeps running.
+//! **A lock that the store still lists excludes others until it is unlocked or closed, even if its holder has lost
+//! it.** The holder may never use the descriptor again, as with `flock lockfile job`, so its job keeps running.
 //!
-//! The locks of an ended mount stay in the store's list of the file. Another mount removes them all when one is in
-//! its way, and stores that before it continues. So the list shows each conflict. A read causes no conflict.
+//! An ended mount's locks stay in the store's list for the file. When one of them is in another mount's way, that mount
+//! removes them all, and stores the removal before it continues. The list therefore reveals every conflict. A read does
+//! not cause a conflict.
 //!
-//! 1. The mount sends the lists that the store has not confirmed, with their old fencing tokens. The store refuses a
-//!    list if another mount has used the file (Y2). That ends the locks of this file, and the new session. The next
+//! 1. The mount sends the lists that the store has not confirmed, with their old fencing tokens. The store rejects a
+//!    list if another mount has used the file (Y2), which loses that file's locks and ends the new session. The next
 //!    session continues with the other files.
-//! 2. It compares each file that is locked or open for writing with its state at the end of the session.
-//! 3. It moves the locks that are still listed to the new session. If one is missing, or the file is not intact, the
-//!    locks of that file end for their holders: see `handles.rs`.
+//! 2. It compares each file that is locked or open for writing with its state when the session ended.
+//! 3. It transfers the locks that are still listed to the new session. If one is missing, or the file is not intact,
+//!    the holders lose their locks on that file; see `handles.rs`.
 //!
-//! No operation runs before the last step, so the write-backs of pages wait too (K5).
+//! No operations run until the last step is done, so page write-backs wait too (K5).
 //!
-//! Only the unconfirmed lists use old tokens, because any `ls -l` on another host would otherwise end a lock. The first
-//! unlock of a lost lock releases all of the owner's ranges, because that call fails, and SQLite then does not unlock
-//! the rest.
+//! Only the unconfirmed lists use old tokens, because otherwise any `ls -l` on another host would cost us a lock. The
+//! first unlock of a lost lock releases all of the owner's ranges, because that call fails, and SQLite then does not
+//! unlock the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -35,27 +36,27 @@ use super::session::Session;
 use crate::model::change::Record;
 use crate::model::inode::{Ino, Time};
 
-/// Pause before the steps are repeated, because a server or an inode was not available.
+/// Delay before retrying the steps when a server or an inode was not available.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// What a mount remembers of its last serving session, until another one serves.
+/// What a mount remembers about its last active session, until another one becomes active.
 #[derive(Clone, Debug)]
 pub(super) struct Suspended {
     /// The files that were locked or open for writing, with the time of their last known change, and whether they
     /// were cached.
     files: BTreeMap<Ino, (Option<Time>, bool)>,
-    /// For each file, the last record with its locks that the store may lack.
+    /// For each file, the last record of its locks that the store may be missing.
     unconfirmed: BTreeMap<Ino, Record>,
-    /// Files whose list in the store may differ from the locks that their holders have.
+    /// Files whose list in the store may differ from the locks that their holders believe they have.
     refused: BTreeSet<Ino>,
-    /// Number of the mount's losses before the replay.
+    /// The mount's loss count before the replay.
     losses: u64,
 }
 
 impl Mount {
-    /// Remembers the files of an ended session. Call it before the log of that session is closed.
+    /// Remembers an ended session's files. Call this before that session's log is closed.
     pub(super) fn suspend_files(&self, ended: &Session, next: &Session) {
-        // No lock changes after this line, because each change checks the log under the same mutex.
+        // No lock can change after this line, because every change checks the log under the same mutex.
         let locked = self.lock_owners.lock().files();
         let mut suspended = self.suspended.lock();
         let suspended = suspended.get_or_insert_with(|| {
@@ -67,13 +68,13 @@ impl Mount {
         suspended.unconfirmed.extend(unconfirmed);
         suspended.refused.extend(stale);
         if ended.lock_cluster != next.lock_cluster {
-            // The tokens of two lock services cannot be compared.
+            // Tokens from two different lock services cannot be compared.
             suspended.refused.extend(&locked);
         }
         suspended.unconfirmed.retain(|ino, _| locked.contains(ino) && !suspended.refused.contains(ino));
     }
 
-    /// Takes back or ends each file lock. If this is cancelled, the next session repeats it.
+    /// Reclaims each file lock, or marks it as lost. If this is cancelled, the next session tries again.
     pub(super) async fn take_back_files(&self, session: &Session) {
         while self.try_take_back(session).await.is_err() {
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -81,7 +82,7 @@ impl Mount {
         *self.suspended.lock() = None;
     }
 
-    /// Ends all file locks, because no session will take them back.
+    /// Marks all file locks as lost, because no session will reclaim them.
     pub(super) fn give_up_locks(&self, ended: &Session) {
         let locked = self.lock_owners.lock().files();
         for ino in locked {
@@ -90,13 +91,13 @@ impl Mount {
         }
     }
 
-    /// Makes one attempt at the three steps of this module. After an error, the caller can repeat it.
+    /// Makes one attempt at the three steps in the module documentation. The caller can retry after an error.
     async fn try_take_back(&self, session: &Session) -> Result<(), Errno> {
         let Some(Suspended { files, unconfirmed, refused, losses }) = self.suspended.lock().clone() else {
             return Ok(());
         };
 
-        // Step 1: the store gets the lists of locks that it may lack.
+        // Step 1: send the store the lock lists that it may be missing.
         let mut last_list = 0;
         for record in unconfirmed.into_values() {
             last_list = session.log.append(record, NewExtents::default());
@@ -106,7 +107,7 @@ impl Mount {
             suspended.unconfirmed.clear();
         }
 
-        // Steps 2 and 3. A refused file is included, because its listed locks must still exclude others.
+        // Steps 2 and 3. Rejected files are included, because their listed locks must still exclude others.
         let has_lost_changes = self.losses.count() > losses;
         let mut conflicts = Vec::new();
         let mut last = 0;
@@ -126,11 +127,11 @@ impl Mount {
         Ok(())
     }
 
-    /// Moves the locks of a file that the store still lists to the new session. Returns whether programs can continue
-    /// to rely on its locks and pages.
+    /// Transfers a file's locks that the store still lists to the new session. Returns whether applications can
+    /// continue to rely on its locks and pages.
     ///
-    /// `last_change` and `was_cached` describe the file at the end of the old session. `has_lost_changes` says whether
-    /// the mount has lost a change of any file since.
+    /// `last_change` and `was_cached` describe the file when the old session ended. `has_lost_changes` says whether the
+    /// mount has lost a change to any file since then.
     async fn take_back_file(
         &self,
         session: &Session,
@@ -143,13 +144,13 @@ impl Mount {
         let changed = Some(found.inode.changed);
         let (owners, has_writer) = self.lock_owners.lock().of(ino);
 
-        // A file that was not cached may have changed during the session. That matters only to its pages.
+        // A file that was not cached may have changed during the session, which only matters for its pages.
         let has_conflicting_change = changed != last_change && (was_cached || self.pages.has(ino));
-        // The unlock of a write lock confirms all changes under it, also those of other files.
+        // Releasing a write lock confirms all changes made under it, including those to other files.
         let would_confirm_loss = has_lost_changes && has_writer;
 
-        // Taking back counts as a use of the file, which can end the replay of another mount. So it needs a lock that
-        // is still listed.
+        // Reclaiming counts as using the file, which can stop another mount's replay, so only do it for a lock that is
+        // still listed.
         let is_listed = owners.iter().any(|owner| found.ranges.lists(*owner));
         let has_all_locks = if is_listed { session.take_back(ino, changed).await? } else { owners.is_empty() };
         Ok(has_all_locks && !has_conflicting_change && !would_confirm_loss)
@@ -157,14 +158,14 @@ impl Mount {
 }
 
 impl Session {
-    /// Fails if the pages of a file must not be written (K5). `STALE` means that the file is gone, which is no loss.
+    /// Fails if a file's pages must not be written (K5). `STALE` means that the file is gone, which is not a loss.
     pub(super) async fn check_write_back(&self, ino: Ino, handle: HandleId) -> Result<(), Errno> {
         let checked = self.pages.check_write_back(ino).and(self.handles.check_locks(handle, None));
         if checked.is_err() && matches!(self.inspect(ino).await, Ok(None)) { Err(Errno::STALE) } else { checked }
     }
 
-    /// Moves the listed locks of a file to this session. Returns `false` if a lock is missing, or if the file has
-    /// changed since its inspection.
+    /// Transfers a file's listed locks to this session. Returns `false` if a lock is missing, or if the file has
+    /// changed since it was inspected.
     async fn take_back(&self, ino: Ino, changed: Option<Time>) -> Result<bool, Errno> {
         let held = match self.hold(ino, Mode::Exclusive).await {
             Err(Errno::STALE) => return Ok(false),

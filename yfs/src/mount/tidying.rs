@@ -1,8 +1,8 @@
 //! Moves data out of the store's database, and out of extents that are mostly unused.
 //!
-//! The mount notes the windows of large files that it changes. Later it asks the store which blocks waste
-//! space, and writes them to new extents. This changes neither data nor attributes, so nothing is lost if it is
-//! interrupted. It does not hold the file while it waits for the store or the bucket.
+//! The mount keeps track of the windows that it changes in large files. Later, it asks the store which blocks are
+//! wasting space, and writes them to new extents. This changes neither data nor attributes, so nothing is lost if it is
+//! interrupted. The file is not held while waiting for the store or the bucket.
 //!
 //! This is the mount's job because only the holder of a file's lock may move its blocks.
 
@@ -25,16 +25,16 @@ use crate::model::inode::Ino;
 use crate::model::limits::{BLOCK_BYTES, EXTENT_MAX_BLOCKS, EXTENT_MIN_BLOCKS};
 use crate::model::service::{Ask, StoreAnswer};
 
-/// A file is tidied when it has not been changed for this time.
+/// A file is tidied once it has been unchanged for this long.
 const QUIET: Duration = Duration::from_secs(2);
-/// A window of a file that keeps changing is tidied after this time.
+/// If a file keeps changing, each changed window is tidied after this long.
 const WAIT_MAX: Duration = Duration::from_secs(300);
-/// It is tidied earlier after small writes of this size in bytes: three quarters of a window. So a rewrite costs
-/// little more than these writes.
+/// A window is tidied sooner once its small writes add up to this many bytes, three quarters of a window, so that
+/// rewriting it costs little more than those writes did.
 const WRITTEN_MAX_BYTES: usize = 768 << 10;
-/// Windows that are tidied at the same time, because each waits for the store and the bucket.
+/// Number of windows to tidy concurrently, since each waits for the store and the bucket.
 const AT_ONCE: usize = 8;
-/// Pause when no file is due.
+/// How long to sleep when no file is due.
 const LOOK: Duration = Duration::from_millis(500);
 
 /// The windows that may waste space, by file.
@@ -44,7 +44,7 @@ pub(super) struct Untidy(Mutex<BTreeMap<Ino, Noted>>);
 #[derive(Debug)]
 struct Noted {
     windows: BTreeMap<u32, Window>,
-    /// The window that was tidied last. The next one follows it, so that each gets its turn.
+    /// The last window that was tidied. We resume after it, so that every window gets its turn.
     tidied: u32,
     last_change: Instant,
 }
@@ -52,12 +52,12 @@ struct Noted {
 #[derive(Debug)]
 struct Window {
     first_change: Instant,
-    /// Size of its small writes in bytes.
+    /// Total size of its small writes, in bytes.
     written_bytes: usize,
 }
 
 impl Noted {
-    /// The numbers of the windows that are due, beginning after the one that was tidied last.
+    /// The numbers of the windows that are due, starting after the last one that was tidied.
     fn due_windows(&self, now: Instant, is_urgent: bool) -> impl Iterator<Item = u32> {
         let are_all_due = is_urgent || now - self.last_change >= QUIET;
         let in_turn = self.windows.range(self.tidied + 1..).chain(self.windows.range(..=self.tidied));
@@ -73,12 +73,12 @@ impl Window {
 }
 
 impl Untidy {
-    /// Notes a change of the blocks from `first` to `last`.
+    /// Records a change to the blocks from `first` to `last`.
     pub(super) fn note(&self, ino: Ino, first: u32, last: u32) {
         (first / EXTENT_MAX_BLOCKS..=last / EXTENT_MAX_BLOCKS).for_each(|window| self.add(ino, window, Some(0)));
     }
 
-    /// Adds a window with the size of a change in bytes. Without a change, the file stays quiet.
+    /// Adds a window, with the size of a change in bytes. With `None`, the file still counts as quiet.
     fn add(&self, ino: Ino, window: u32, written_bytes: Option<usize>) {
         let mut files = self.0.lock();
         let now = Instant::now();
@@ -90,8 +90,8 @@ impl Untidy {
         }
     }
 
-    /// Removes and returns at most `count` windows that are due. With `is_urgent`, all are due. It begins with the
-    /// first file after `after` and wraps around, so that each file gets its turn.
+    /// Removes and returns up to `count` windows that are due. With `is_urgent`, all of them are. This starts at the
+    /// first file after `after` and wraps around, so that every file gets its turn.
     fn take(&self, after: Ino, is_urgent: bool, count: usize) -> Vec<(Ino, u32)> {
         let mut files = self.0.lock();
         let now = Instant::now();
@@ -112,14 +112,14 @@ impl Untidy {
 }
 
 impl Session {
-    /// Notes that bytes in a block of a file with this size go to the database.
+    /// Records a small write to the database, for a block in a file of this size.
     pub(super) fn note_small_write(&self, ino: Ino, block: u32, bytes: usize, size: u64) {
         if size >= start_of(EXTENT_MIN_BLOCKS) && self.copies.has_database() {
             self.untidy.add(ino, block / EXTENT_MAX_BLOCKS, Some(bytes));
         }
     }
 
-    /// Notes that data of a file with this size is replaced or cleared. The extents at both ends lose blocks.
+    /// Records that data in a file of this size is being replaced or cleared. The extents at both ends lose blocks.
     pub(super) fn note_overwrite(&self, ino: Ino, from: u64, to: u64, size: u64) {
         if from < size && size >= start_of(EXTENT_MIN_BLOCKS) && self.copies.has_database() {
             for block in [from, to].into_iter().filter(|edge| (1..size).contains(edge)).map(block_of) {
@@ -129,7 +129,7 @@ impl Session {
         }
     }
 
-    /// Tidies files for at most half of the time.
+    /// Tidies files in the background, using at most half of the time.
     pub(super) async fn keep_tidy(&self) -> ! {
         let mut last = Ino::ROOT;
         loop {
@@ -144,15 +144,15 @@ impl Session {
         }
     }
 
-    /// Tidies all files without a pause, before the mount ends.
+    /// Tidies all files without pausing, before the mount stops.
     pub(super) async fn tidy_all(&self) {
         while self.tidy_some(Ino::ROOT, true).await.is_some() {}
         self.log.flush_all().await.unwrap_or_default();
     }
 
-    /// Tidies the next windows that are due. Returns the last of their files.
+    /// Tidies the next windows that are due, and returns the last file among them.
     async fn tidy_some(&self, after: Ino, is_urgent: bool) -> Option<Ino> {
-        // Programs wait behind the new extents.
+        // Applications will have to wait behind the new extents.
         self.log.room_for_note().await.ok()?;
         let count = if self.store.link.is_recent() { 1 } else { AT_ONCE };
         let due = self.can_move().then(|| self.untidy.take(after, is_urgent, count))?;
@@ -187,7 +187,7 @@ impl Session {
         let held = self.hold(ino, Mode::Exclusive).await?;
         held.check()?;
         let changed = held.cache().inode.changed;
-        // Each change of a file advances this time. So the cache has all changes if it has the last one.
+        // Every change to a file advances this time, so if the cache has the last change, it has them all.
         let cache = Some(grant.cache.lock()).filter(|cache| cache.inode.changed == changed);
         let extents =
             cache.and_then(|cache| pieces.iter().map(|(first, count)| cache.to_extent(*first, *count)).collect());
@@ -198,7 +198,7 @@ impl Session {
         Ok(())
     }
 
-    /// Moves the cached end of a closed file to an extent at once, so that it does not reach the database.
+    /// Immediately moves the cached tail of a closed file to an extent, so that it does not reach the database.
     pub(super) fn tidy_closed(&self, ino: Ino) {
         if !self.untidy.0.lock().contains_key(&ino) || !self.can_move() || self.check_space().is_err() {
             return;
@@ -210,7 +210,7 @@ impl Session {
         self.write_extents(&held, extents);
     }
 
-    /// Writes data that the file already has to new extents.
+    /// Writes existing file data to new extents.
     pub(super) fn write_extents(&self, held: &Held, extents: Vec<(u32, bytes::Bytes)>) {
         if !extents.is_empty() {
             let mut edit = Edit::new(self, [held]);

@@ -1,4 +1,4 @@
-//! `yfs backup`: saves the file system as it is after one op.
+//! `yfs backup`: saves the file system as of a single op.
 //!
 //! ```text
 //! file-system    its id
@@ -7,12 +7,12 @@
 //! before-OP/     the earlier backup, if the store had lost data that it may have older versions of
 //! ```
 //!
-//! The *rows* are the keys and values of the store's database. An *extent* is an immutable sequence of a file's blocks.
-//! An *op* is a numbered command of the store's log. A *reader* returns the rows as they are after one op. The *head*
-//! (`Saved`) is the row with that op and the totals of the file system.
+//! Rows are the keys and values in the store's database, an extent is an immutable sequence of a file's blocks, and an
+//! op is a numbered command in the store's log. A *reader* returns the rows as of one op. The *head* (`Saved`) is the
+//! row that holds that op and the file system's totals.
 //!
-//! The new database is renamed to `state.redb` when all its readable extents are there, and the extents of an earlier
-//! backup are removed after that. So the directory has a complete backup at any time after the first one.
+//! The new database is renamed to `state.redb` once all its readable extents are in place, and only then are the
+//! previous backup's extents removed. After the first backup, the directory therefore always contains a complete one.
 //!
 //! A backup pins its extents with a single command instead of joining as a mount, so it needs no lock service.
 
@@ -43,18 +43,18 @@ use crate::store::database::{Database, FILE};
 use crate::store::extents::{self, ExtentDir};
 use crate::store::state::checkpoints::Saved;
 
-/// Name of the file with the id. It is locked while a command uses the directory.
+/// Name of the file that holds the id. It is locked while a command is using the directory.
 const ID: &str = "file-system";
-/// Name of the rows until the backup is complete.
+/// Name of the database file until the backup is complete.
 const UNFINISHED: &str = "state.new";
-/// Extents that are copied at the same time.
+/// Number of extents to copy concurrently.
 const AT_ONCE: usize = 8;
-/// Time between two requests that keep the reader alive.
+/// Interval between the requests that keep the reader alive.
 const ALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// Pause before an extent is read again.
+/// Delay before retrying a read of an extent.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-/// What a command has done with a backup.
+/// The result of a command that works on a backup.
 pub(super) struct Outcome {
     /// One line for each damaged file or other problem.
     pub(super) problems: Vec<String>,
@@ -81,7 +81,7 @@ fn verify(dir: &Path) -> Result<Outcome, String> {
     verify_backup::verify(dir).map_err(|error| format!("cannot verify {}: {error}", dir.display()))
 }
 
-/// Keeps other commands from changing a complete backup.
+/// Prevents other commands from changing a complete backup.
 pub(super) fn lock_to_read(dir: &Path) -> Result<File, &'static str> {
     let lock = File::open(dir.join(ID))
         .ok()
@@ -108,9 +108,9 @@ async fn back_up(flags: &BackupFlags) -> Result<Outcome, String> {
     saved
 }
 
-/// Creates and locks the directory of a backup, and marks it with the id of the file system.
+/// Creates and locks the backup directory, and marks it with the file system's id.
 ///
-/// Returns the locked file, and the earlier backup if there is one. Returns an error if the directory is in use, has
+/// Returns the locked file, and the previous backup if there is one. Fails if the directory is in use, contains
 /// unrelated files, or belongs to another file system.
 fn claim(dir: &Path, id: u128) -> io::Result<(File, Option<Contents>)> {
     daemon::files::create_dir(dir, 0o700)?;
@@ -130,11 +130,11 @@ fn claim(dir: &Path, id: u128) -> io::Result<(File, Option<Contents>)> {
     }
     let id_line = format!("{id:032x}\n");
     let mut found = Vec::new();
-    // One more byte is enough to reject a longer file.
+    // Reading one extra byte is enough to reject a longer file.
     (&file).take(id_line.len() as u64 + 1).read_to_end(&mut found)?;
     let file_has_id = found == id_line.as_bytes();
 
-    // The id in the database takes precedence, because it has a checksum and the id file has none.
+    // The id in the database takes precedence, because it has a checksum and the id file does not.
     let is_same_file_system = match &earlier {
         Some(Contents { saved: Some(saved), .. }) => saved.marker().id == id,
         _ => found.is_empty() || file_has_id,
@@ -154,7 +154,7 @@ fn claim(dir: &Path, id: u128) -> io::Result<(File, Option<Contents>)> {
 
 /// Copies the rows of `reader` and their extents into `dir`, and then replaces the `earlier` backup there.
 ///
-/// Data that the store has lost is no error. The outcome names the damaged files. `store` is the client for the
+/// Data that the store has lost is not an error; the outcome lists the damaged files. `store` is the client for the
 /// primary, and `copies` is the client for all members and their extents.
 async fn save(
     dir: &Path,
@@ -182,8 +182,8 @@ async fn save(
         never = keep_alive(reader) => match never {},
     };
 
-    // While the reader exists, the store reports every extent as needed and deletes none. If it reports a lost extent
-    // as unneeded, the reader has ended early. That is no damage, and another attempt can succeed.
+    // While the reader exists, the store reports every extent as needed and deletes none, so if it reports a lost
+    // extent as unneeded, the reader was closed early. That is not damage, and a retry can succeed.
     if !check::unneeded(store, &lost).await?.is_empty() {
         return Err(
             "the backup was interrupted, probably by a failover, and the store has since cleaned up old data that the \
@@ -217,7 +217,7 @@ async fn save(
     Ok(Outcome { problems, summary })
 }
 
-/// Sends requests for a reader, because the member would end an idle reader and could then delete its extents.
+/// Keeps a reader alive, because the member would close an idle reader and could then delete its extents.
 async fn keep_alive(reader: &Reader) -> ! {
     loop {
         sleep(ALIVE_INTERVAL).await;
@@ -225,7 +225,7 @@ async fn keep_alive(reader: &Reader) -> ! {
     }
 }
 
-/// Returns the head of the new database. Returns an error if it is damaged, or older than the earlier backup.
+/// Returns the new database's head. Fails if it is damaged, or older than the earlier backup.
 fn check_new_database(dir: &Path, new: &Contents, earlier: Option<&Contents>) -> Result<Saved, String> {
     let Contents { saved: Some(saved), damage: None, .. } = new else {
         return Err(format!(
@@ -245,15 +245,15 @@ fn check_new_database(dir: &Path, new: &Contents, earlier: Option<&Contents>) ->
     Ok(saved.clone())
 }
 
-/// Whether the new backup has damage that the earlier one lacks. An earlier backup with the same damage is not worth
-/// keeping. Both share their extents, so a `lost` extent that both refer to is damaged in both.
+/// Whether the new backup has damage that the earlier one does not. An earlier backup with the same damage is not worth
+/// keeping. The two share their extents, so a `lost` extent that both refer to is damaged in both.
 fn has_new_damage(new: &Contents, lost: &[ExtentId], earlier: &Contents) -> bool {
     let has_lost_new_extent = lost.iter().any(|extent| !earlier.extents.contains_key(extent));
     has_lost_new_extent || earlier.problems.len() < new.problems.len()
 }
 
-/// Copies the blocks that the directory lacks or has with damage. Returns the number of extents that it has
-/// written, and the extents of which the store has lost such a block.
+/// Copies the blocks that are missing or damaged in the directory. Returns the number of extents written, and the
+/// extents in which the store has lost such a block.
 async fn copy_extents(
     contents: &Arc<Contents>,
     dir: &Arc<ExtentDir>,
@@ -272,15 +272,15 @@ async fn copy_extents(
     Ok((copied, lost))
 }
 
-/// Copies the blocks of one extent that the directory lacks. Returns whether it has added a block. Also returns the
-/// extent's id if the store could not supply a block that the extent's file uses.
+/// Copies the blocks of one extent that are missing from the directory. Returns whether any block was added, and also
+/// the extent's id if the store could not supply a block that its file uses.
 async fn copy_extent(
     contents: &Arc<Contents>,
     dir: &Arc<ExtentDir>,
     copies: &Copies,
     extent: ExtentId,
 ) -> Result<(bool, Option<ExtentId>), String> {
-    // An earlier backup may have left the extent in the directory. `blocks` begins with its intact blocks.
+    // An earlier backup may have left the extent in the directory, so `blocks` starts out with its intact blocks.
     let own = Arc::clone(contents);
     let dir = Arc::clone(dir);
     let mut blocks = spawn_blocking(move || own.blocks(extent)).await.map_err(|bug| bug.to_string())?;
@@ -291,7 +291,7 @@ async fn copy_extent(
 
     let fetched = match read(copies, extent).await? {
         Some(data) => extents::split(&data),
-        // No copy is complete, but single blocks may be intact.
+        // No copy is complete, but individual blocks may be intact.
         None => copies.salvage(extent, &wanted).await,
     };
     blocks.extend(fetched);
@@ -306,8 +306,8 @@ async fn copy_extent(
     Ok((has_new_blocks, lost))
 }
 
-/// Reads a whole extent. Returns `None` only if the bucket or a majority of the members answers that it is
-/// missing or damaged. An outage is an error, so that the earlier backup stays.
+/// Reads a whole extent. Returns `None` only if the bucket or a majority of the members reports that it is missing or
+/// damaged. An outage is an error, so that the earlier backup is kept.
 async fn read(copies: &Copies, extent: ExtentId) -> Result<Option<Bytes>, String> {
     let began = Instant::now();
     loop {
@@ -316,7 +316,7 @@ async fn read(copies: &Copies, extent: ExtentId) -> Result<Option<Bytes>, String
             match bucket.get(extent, 0, u32::MAX).await {
                 Ok(data) => return Ok(Some(data)),
                 Err(ReadError::Lost(_)) => {
-                    // A server that has lost the whole bucket gives the same answer. That case must be an error.
+                    // A server that has lost the whole bucket gives the same response, and that case must be an error.
                     bucket.check().await?;
                     return Ok(None);
                 }
@@ -325,7 +325,7 @@ async fn read(copies: &Copies, extent: ExtentId) -> Result<Option<Bytes>, String
         } else if let Some(data) = copies.get(extent, 0, u32::MAX).await {
             return Ok(Some(data));
         } else {
-            // A failed read does not distinguish damage from an outage, so each member is asked about its copy.
+            // A failed read does not distinguish damage from an outage, so ask each member about its copy.
             let answers = copies.verify(&[extent]).await;
             let is_intact_by_member: Vec<bool> = answers.into_iter().filter_map(Result::ok).flatten().collect();
             let has_intact_copy = is_intact_by_member.contains(&true);
@@ -345,7 +345,7 @@ async fn read(copies: &Copies, extent: ExtentId) -> Result<Option<Bytes>, String
     }
 }
 
-/// Makes `kept` a backup with the present files of `dir`, with hard links if possible.
+/// Preserves the current files of `dir` as a backup in `kept`, using hard links if possible.
 fn keep(dir: &Path, kept: &Path, extents: &[ExtentId]) -> io::Result<()> {
     let link = |name: &Path| {
         let from = dir.join(name);

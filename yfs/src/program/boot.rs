@@ -1,4 +1,4 @@
-//! The time before a mount exists: the wait for the servers, and the protection of the directory.
+//! What happens before a mount exists: waiting for the servers, and protecting the mount point.
 
 use std::collections::HashSet;
 use std::io::Write;
@@ -14,26 +14,26 @@ use tokio::time::{sleep, timeout};
 use super::flags;
 use crate::mount::keeper::{Mount, MountSettings, OpenError};
 
-/// Longest wait for lock servers and store without `--at-boot`.
+/// How long to wait for the lock servers and the store, unless `--at-boot` is set.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// Pause between two attempts.
+/// Delay between attempts.
 const START_PAUSE: Duration = Duration::from_millis(200);
-/// An attempt that takes longer is reported before its result is known.
+/// An attempt that takes longer than this is reported before its result is known.
 const SLOW_ATTEMPT: Duration = Duration::from_secs(3);
-/// Most reasons for a wait that are reported. Each is reported once.
+/// Maximum number of reasons for waiting to report. Each is reported once.
 const REASONS_MAX: usize = 100;
 
-/// Opens the first session of a mount at this directory.
+/// Opens the first session for a mount at this directory.
 ///
-/// It retries for [`START_TIMEOUT`], or without a limit with `--at-boot`, because the servers may start later than the
-/// mount. Meanwhile it reports what it waits for.
+/// The servers may start later than the mount, so this retries for [`START_TIMEOUT`], or indefinitely with `--at-boot`,
+/// and reports what it is waiting for.
 pub(super) async fn start(
     settings: MountSettings,
     directory: &Path,
     flags: &flags::MountFlags,
 ) -> Result<Arc<Mount>, String> {
-    // At boot, programs may start before the mount, which would then hide their local files. The protection needs
-    // `--at-boot`, and can outlast this process: see `protect`.
+    // At boot, applications may start before the mount, which would then hide the local files that they create. The
+    // protection requires `--at-boot`, and can outlive this process; see `protect`.
     let _cover = if flags.at_boot { protect(directory, flags)? } else { None };
     let began = Instant::now();
     let mut reported = HashSet::new();
@@ -62,7 +62,7 @@ pub(super) async fn start(
 
         match result {
             Ok(mount) => return Ok(mount),
-            // Another attempt would have the same wrong settings.
+            // A retry would use the same wrong settings.
             Err(OpenError::BucketSettings(line)) => return Err(line),
             Err(error) if !flags.at_boot && began.elapsed() >= START_TIMEOUT => return Err(error.to_string()),
             Err(error) => report(error.to_string()),
@@ -71,14 +71,14 @@ pub(super) async fn start(
     }
 }
 
-/// `mount.yfs` passes this line on to its caller, unless it has ended.
+/// `mount.yfs` passes this line on to its caller, unless it has already exited.
 fn tell_helper(flags: &flags::MountFlags, line: &str) {
     if flags.detach {
         drop(writeln!(std::io::stdout(), "{line}"));
     }
 }
 
-/// An empty, read-only file system on a directory. It is removed when this value is dropped.
+/// An empty, read-only file system mounted over a directory. It is unmounted when this value is dropped.
 struct Cover(PathBuf);
 
 impl Drop for Cover {
@@ -87,12 +87,12 @@ impl Drop for Cover {
     }
 }
 
-/// Keeps programs from creating local files that the mount would hide.
+/// Prevents applications from creating local files that the mount would hide.
 ///
-/// The immutable flag also lasts from an unmount to the next mount. Root cannot set it in a user namespace,
-/// and some file systems lack it. There, a cover protects the directory during the wait.
+/// The immutable flag also stays in effect between an unmount and the next mount. However, root cannot set it in a user
+/// namespace, and some file systems do not support it. In those cases, a cover protects the directory while we wait.
 fn protect(directory: &Path, flags: &flags::MountFlags) -> Result<Option<Cover>, String> {
-    // With autofs, programs wait for the mount.
+    // With autofs, applications wait for the mount.
     let is_automatic = rustix::fs::statfs(directory).is_ok_and(|found| found.f_type == libc::AUTOFS_SUPER_MAGIC);
     if is_automatic {
         return Ok(None);

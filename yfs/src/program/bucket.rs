@@ -1,4 +1,4 @@
-//! `yfs bucket set`: lets the file system keep the data of large files in an S3 bucket.
+//! `yfs bucket set`: makes the file system keep large files' data in an S3 bucket.
 
 use std::process::ExitCode;
 
@@ -13,8 +13,8 @@ use crate::client::credentials::Credentials;
 use crate::client::primary::StoreClient;
 use crate::model::change::{BucketAddress, Command};
 
-/// Longest bucket argument, endpoint or region in bytes. S3 allows 1,024 for an object's name, to which yfs adds up
-/// to 75.
+/// Maximum length of the bucket argument, endpoint or region, in bytes. S3 allows 1,024 for an object name, of which
+/// yfs adds up to 75.
 const TEXT_MAX_BYTES: usize = 900;
 
 pub(super) async fn run(flags: BucketFlags) -> ExitCode {
@@ -42,9 +42,9 @@ pub(super) async fn set(
     let bucket = Bucket::new(address, id, credentials.as_ref())?;
     match details.bucket.map(|present| present.address) {
         None => bucket.prepare().await?,
-        // Another endpoint must have the same objects.
+        // A different endpoint must serve the same objects.
         Some(present) if (&present.name, &present.prefix) == (&address.name, &address.prefix) => bucket.check().await?,
-        // The store refuses this.
+        // The store rejects this.
         Some(_) => {}
     }
     store.execute(&Command::SetBucket(address.clone())).await.map(drop).map_err(|error| error.to_string())
@@ -70,7 +70,7 @@ pub(super) fn address(bucket: &str, endpoint: &str, region: &str) -> Result<Buck
         ));
     }
 
-    // The address becomes replicated state, which must contain no keys. So a URL with '@' or '?' is refused.
+    // The address becomes replicated state, which must not contain keys, so reject any URL with '@' or '?'.
     let endpoint = endpoint.trim_end_matches('/');
     let server = ["https://", "http://"].into_iter().find_map(|scheme| endpoint.strip_prefix(scheme));
     if !server.is_some_and(|server| is_word(server, "-_.:[]/")) || reqwest::Url::parse(endpoint).is_err() {
@@ -86,7 +86,7 @@ pub(super) fn address(bucket: &str, endpoint: &str, region: &str) -> Result<Buck
     Ok(BucketAddress { name: name.into(), prefix: prefix.into(), endpoint: endpoint.into(), region: region.into() })
 }
 
-/// Whether a text is not empty, and has only ASCII letters, digits and the characters of `punctuation`.
+/// Whether a string is non-empty, and contains only ASCII letters, digits and characters from `punctuation`.
 fn is_word(text: &str, punctuation: &str) -> bool {
     !text.is_empty()
         && text.chars().all(|character| character.is_ascii_alphanumeric() || punctuation.contains(character))

@@ -1,8 +1,8 @@
 //! `yfs check`: checks the whole file system.
 //!
-//! The *rows* are the keys and values of the store's database. An *extent* is an immutable sequence of a file's blocks.
-//! It is stored on the members, or in the *bucket* of an object store. `store` is the client for the primary, and
-//! `copies` is the client for all members and their extents.
+//! Rows are the keys and values in the store's database. An extent is an immutable sequence of a file's blocks, stored
+//! on the members or in an object storage bucket. `store` is the client for the primary, and `copies` is the client for
+//! all members and their extents.
 
 use std::collections::BTreeSet;
 use std::process::ExitCode;
@@ -27,7 +27,7 @@ use crate::plural::counted;
 use crate::store::sole_writer::{SHARED, shared_line};
 use crate::store::state::check::{Checker, PROBLEMS_MAX};
 
-/// Extents in one question to the primary.
+/// Maximum number of extents in one query to the primary.
 const ASKED_MAX: usize = 10_000;
 
 pub(super) async fn run(flags: CheckFlags) -> ExitCode {
@@ -48,7 +48,7 @@ pub(super) async fn run(flags: CheckFlags) -> ExitCode {
     if is_intact { printed } else { ExitCode::from(rsm_service::EXIT_FAULT) }
 }
 
-/// Returns one line for each problem. `skipped` gets one line for each part of a member that was not checked.
+/// Returns one line per problem, and adds a line to `skipped` for each part of a member that was not checked.
 async fn check(flags: CheckFlags, skipped: &mut BTreeSet<String>) -> Result<Vec<String>, String> {
     let store = flags.access.client()?;
     let reader = store.read_state(Extents::Unpinned).await.map_err(|error| error.to_string())?;
@@ -70,10 +70,10 @@ async fn check(flags: CheckFlags, skipped: &mut BTreeSet<String>) -> Result<Vec<
     Ok([checker.finish(), lost].concat())
 }
 
-/// Lets all members read their copies of the extents. Returns one line for each extent without a good copy.
+/// Asks all members to read their copies of the extents. Returns one line for each extent that has no good copy.
 ///
-/// `skipped` gets a line for each member that does not answer. Returns an error if no member answers. A bad copy beside
-/// a good one causes only a warning, because the members repair it.
+/// Adds a line to `skipped` for each member that does not respond, and fails if none does. A bad copy only causes a
+/// warning if there is also a good one, because the members will repair it.
 async fn check_data(
     store: &StoreClient,
     copies: &Copies,
@@ -86,7 +86,7 @@ async fn check_data(
     let mut bad_copies = 0;
     for batch in extents.chunks(VERIFIED_MAX) {
         let ids: Vec<ExtentId> = batch.iter().map(|(extent, _)| *extent).collect();
-        // Each member answers with one flag for each extent: whether its copy is good.
+        // Each member returns one flag per extent, which says whether its copy is good.
         let mut answers: Vec<Vec<bool>> = Vec::new();
         for answer in copies.verify(&ids).await {
             match answer {
@@ -103,7 +103,7 @@ async fn check_data(
             ));
         }
 
-        // Files may have changed since the rows were read. A missing extent is no problem if no file needs it.
+        // Files may have changed since the rows were read. A missing extent is not a problem if no file needs it.
         let are_all_good = answers.iter().flatten().all(|is_good| *is_good);
         let unneeded = if are_all_good { Vec::new() } else { unneeded(store, &ids).await? };
         for (index, (extent, ino)) in batch.iter().enumerate() {
@@ -163,7 +163,7 @@ async fn check_objects(
     Ok(problems)
 }
 
-/// Lets the backups read their databases. Returns one line for each that fails.
+/// Asks the backup members to read their databases. Returns one line for each that fails.
 async fn check_databases(copies: &Copies, tls: Option<&Tls>, skipped: &mut BTreeSet<String>) -> Vec<String> {
     let (Some(id), mut problems) = (copies.details().id, Vec::new()) else { return Vec::new() };
     for (endpoint, report) in copies.reports().await {
@@ -186,11 +186,11 @@ async fn check_databases(copies: &Copies, tls: Option<&Tls>, skipped: &mut BTree
     problems
 }
 
-/// Those of the extents that the primary does not need any more.
+/// Returns those of the given extents that the primary no longer needs.
 pub(super) async fn unneeded(store: &StoreClient, extents: &[ExtentId]) -> Result<Vec<ExtentId>, String> {
     let mut unneeded = Vec::new();
     for some in extents.chunks(ASKED_MAX) {
-        // The command finds the primary. A backup would answer from an older state.
+        // This command locates the primary. A backup member would answer from an older state.
         store.execute(&Command::NOTHING).await.map_err(|error| error.to_string())?;
         unneeded.extend(store.unneeded(some).await.map_err(|error| error.to_string())?);
     }

@@ -1,6 +1,6 @@
-//! What the database of a backup contains, and what is wrong with it. Nothing here writes to the backup.
+//! What a backup's database contains, and what is wrong with it. Nothing here writes to the backup.
 //!
-//! The *rows* are the keys and values of the database. An *extent* is an immutable sequence of a file's blocks.
+//! Rows are the database's keys and values. An extent is an immutable sequence of a file's blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -28,19 +28,19 @@ pub(super) struct Contents {
     path: PathBuf,
     /// `None` if that row is lost.
     pub(super) saved: Option<Saved>,
-    /// The extents that files refer to, each with its file and one bit for each block that the file uses.
+    /// The extents that files refer to, each with its file and a bit mask of the blocks that the file uses.
     pub(super) extents: BTreeMap<ExtentId, (Ino, u64)>,
-    /// The first damage of the file.
+    /// The first damage found in the file.
     pub(super) damage: Option<String>,
-    /// Some rows cannot be read.
+    /// Whether some rows are unreadable.
     pub(super) has_gaps: bool,
-    /// Contradictions between the rows, if there are no gaps.
+    /// Inconsistencies between the rows, if there are no gaps.
     pub(super) problems: Vec<String>,
 }
 
 impl Contents {
-    /// Scans the database at `path`. Damage is no error: the result describes it. Returns an error if the file cannot
-    /// be read, or if an intact head cannot be decoded, for example because a newer version has written it.
+    /// Scans the database at `path`. Damage is described in the result rather than treated as an error. Fails if the
+    /// file cannot be read, or if an intact head cannot be decoded, for example because a newer version wrote it.
     pub(super) fn read(path: &Path) -> io::Result<Self> {
         let mut contents = Contents { path: path.to_owned(), ..Contents::default() };
         let mut checker = Checker::default();
@@ -53,15 +53,15 @@ impl Contents {
             };
             progress.add(1);
             checker.add(&key, &value);
-            // The head is the row with the state of the whole file system, such as its id. An object is a row with a
-            // part of an inode.
+            // The head is the row that holds the file system's global state, such as its id. An object is a row that
+            // holds part of an inode.
             if key == keys::HEAD {
                 contents.saved = Some(Saved::decode(&value).map_err(io::Error::other)?);
             } else if let Some((key, object)) = object(&key, &value)
                 && let Some(run) = object.run()
             {
-                // A run is a sequence of blocks that a file has in one extent. `run.first` counts from the start of the
-                // extent. The upper bound keeps the shift within 64 bits even for an invalid run.
+                // A run is a sequence of a file's blocks within one extent, and `run.first` is relative to the start of
+                // the extent. The upper bound keeps the shift within 64 bits, even for an invalid run.
                 let (_, used_blocks) = contents.extents.entry(run.extent).or_insert((key.ino, 0));
                 for number in (run.first..EXTENT_MAX_BLOCKS).take(run.count as usize) {
                     *used_blocks |= 1 << number;
@@ -74,19 +74,19 @@ impl Contents {
             contents.has_gaps = true;
             contents.damage.get_or_insert_with(|| "the file system's header is missing".into());
         }
-        // The checker would report the effects of each gap as contradictions.
+        // The checker would report the effects of each gap as inconsistencies.
         if !contents.has_gaps {
             contents.problems = checker.finish();
         }
         Ok(contents)
     }
 
-    /// Reads the intact blocks that the backup has of an extent.
+    /// Reads an extent's intact blocks from the backup.
     pub(super) fn blocks(&self, extent: ExtentId) -> Blocks {
         extents::read_blocks(&self.path.with_file_name(extents::DIRECTORY), extent)
     }
 
-    /// The blocks of an extent that its file uses and that are not among these.
+    /// The blocks of an extent that its file uses, but that are missing from `blocks`.
     pub(super) fn lacking(&self, extent: ExtentId, blocks: &Blocks) -> Vec<u32> {
         let used = self.extents.get(&extent).map_or(0, |(_, used)| *used);
         (0..EXTENT_MAX_BLOCKS).filter(|number| used >> number & 1 == 1 && !blocks.contains_key(number)).collect()
@@ -99,7 +99,7 @@ impl Contents {
             return Ok(Vec::new());
         }
 
-        // The paths need the entries of these files, and those of all directories, because each may be an ancestor.
+        // Building the paths takes the entries for these files, and for all directories, since any may be an ancestor.
         let mut paths = Paths::default();
         database::scan(&self.path, |row| {
             let Some((key, value)) = row else { return Ok(()) };

@@ -1,4 +1,4 @@
-//! `yfs dev`: lock servers, a store and mounts on this host.
+//! `yfs dev`: runs lock servers, a store and mounts on this host.
 
 use std::io;
 use std::net::{Ipv4Addr, TcpListener};
@@ -15,18 +15,18 @@ use super::mount::is_mounted;
 use super::{PROGRAM, bucket};
 use crate::model::change::BucketAddress;
 
-/// Longest wait until all mounts are usable.
+/// How long to wait for all mounts to become usable.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
-/// Pause between two looks at the mounts.
+/// Interval between checks of the mounts.
 const LOOK: Duration = Duration::from_millis(20);
-/// Sizes of the logs in MiB. A member writes its whole log at its first start.
+/// Log sizes in MiB. A member writes its whole log when it first starts.
 const LOCKS_LOG_MIB: u64 = 16;
 const STORE_LOG_MIB: u64 = 40;
-/// Largest file of addresses in bytes. It has at most ten lines.
+/// Maximum size of the address file in bytes. It has at most ten lines.
 const ADDRESSES_MAX_BYTES: u64 = 4096;
 const COLON: &str = "--dir must not contain a colon, because colons separate the mount points in YFS_MOUNTS";
 
-/// The servers, and where the file system is.
+/// The servers, and the file system's location.
 struct Dev {
     dir: PathBuf,
     mounts: Vec<PathBuf>,
@@ -37,7 +37,7 @@ struct Dev {
     bucket: Option<BucketAddress>,
 }
 
-/// Runs everything until a signal arrives or the command of `--exec` ends.
+/// Runs everything until a signal arrives or the `--exec` command exits.
 pub(super) async fn run(flags: DevFlags) -> ExitCode {
     start_and_watch(&flags).await.unwrap_or_else(|line| PROGRAM.complain(&line))
 }
@@ -50,7 +50,7 @@ async fn start_and_watch(flags: &DevFlags) -> Result<ExitCode, String> {
     }
     let dir = DataDir::new(&PROGRAM, "--dir", flags.dir.as_deref())?;
     if flags.dir.is_none() {
-        // Other users of this host can then use the mounts, but not see the data beside them.
+        // This lets other users on the host use the mounts, but not see the data next to them.
         let passable = std::fs::Permissions::from_mode(0o711);
         std::fs::set_permissions(dir.path(), passable)
             .map_err(|error| format!("cannot set the permissions of {}: {error}", dir.path().display()))?;
@@ -61,7 +61,7 @@ async fn start_and_watch(flags: &DevFlags) -> Result<ExitCode, String> {
     // The mounts need the servers to write their last changes.
     processes.stop_from(2 * usize::from(flags.replicas)).await;
     for mount in &dev.mounts {
-        // The mount of a process that was killed is still there.
+        // A killed process leaves its mount behind.
         unmount(mount, UnmountFlags::DETACH).unwrap_or_default();
     }
     processes.stop().await;
@@ -204,11 +204,11 @@ fn credentials(flags: &DevFlags) -> Option<String> {
     flags.credentials.bucket_credentials.as_ref().map(|source| format!("--bucket-credentials={}", source.display()))
 }
 
-/// Addresses for the servers. They are stored in the directory, because the servers need the same
-/// addresses after a restart.
+/// Returns addresses for the servers. They are saved in the directory, because the servers need the same addresses
+/// after a restart.
 ///
-/// They are on a loopback address of their own. On 127.0.0.1, another program could take one of the
-/// ports before its server starts or while it restarts.
+/// They use a dedicated loopback address, because on 127.0.0.1, another process could take one of the ports before its
+/// server starts or while it is restarting.
 fn addresses(dir: &Path, count: u16) -> Result<Vec<String>, String> {
     let file = dir.join("addresses");
     if file.exists() {

@@ -1,14 +1,14 @@
-//! Checks the directories that a command is given, before it contacts a server or copies anything.
+//! Checks the directories passed to a command, before it contacts a server or copies anything.
 
 use std::io::ErrorKind;
 use std::path::Path;
 
-/// Returns an error unless the path is a directory. `role` names the argument, as in "the mount point".
+/// Fails unless the path is a directory. `role` describes the argument, as in "the mount point".
 pub(super) fn require(role: &str, path: &Path) -> Result<(), String> {
     if exists(role, path)? { Ok(()) } else { Err(format!("{role} {} does not exist", path.display())) }
 }
 
-/// Returns whether the directory exists. Returns an error if it neither exists nor could be created.
+/// Returns whether the directory exists. Fails if it does not exist and could not be created.
 pub(super) fn exists(role: &str, path: &Path) -> Result<bool, String> {
     match std::fs::metadata(path) {
         Ok(found) if found.is_dir() => Ok(true),

@@ -1,4 +1,4 @@
-//! `yfs init`: lets empty members create their store. [`rsm_service::BootstrapPolicy`] has the rule.
+//! `yfs init`: allows empty members to create their store, following [`rsm_service::BootstrapPolicy`].
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -11,11 +11,11 @@ use super::PROGRAM;
 use super::flags::AccessFlags;
 use crate::client::member::{Member, context};
 
-/// Longest wait for all members to start and create the store.
+/// How long to wait for all members to start and create the store.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// Longest wait for a connection. It is shorter than a member's consent, which each round renews.
+/// Timeout for connecting. It is shorter than a member's permission to bootstrap, which each round renews.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Pause between two rounds.
+/// Delay between rounds.
 const PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) async fn run(flags: AccessFlags) -> ExitCode {
@@ -39,7 +39,7 @@ async fn init(flags: &AccessFlags) -> Result<&'static str, String> {
         if problems.is_empty() {
             has_asked = true;
             for (endpoint, member) in members {
-                // After a broken connection, the next round asks again.
+                // If the connection breaks, the next round asks again.
                 if let Ok(Err(refusal)) = member.ask(|client| client.allow_bootstrap(context())).await {
                     return Err(format!("the member at {endpoint} refused to create the store: {refusal}"));
                 }
@@ -58,7 +58,7 @@ async fn init(flags: &AccessFlags) -> Result<&'static str, String> {
     }
 }
 
-/// Returns the members that answer, and a clause about each of the others.
+/// Returns the members that respond, and a short description of the problem with each of the others.
 async fn dial_all<'a>(endpoints: &'a [Endpoint], tls: Option<&Tls>) -> (Vec<(&'a Endpoint, Arc<Member>)>, Vec<String>) {
     let dialled = join_all(endpoints.iter().map(|endpoint| Member::dial(endpoint, tls, DIAL_TIMEOUT))).await;
     let mut members = Vec::new();

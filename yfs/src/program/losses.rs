@@ -1,4 +1,4 @@
-//! `yfs losses`: lists and acknowledges the lost changes of a mount.
+//! `yfs losses`: lists and acknowledges a mount's lost changes.
 
 use std::process::ExitCode;
 
@@ -26,10 +26,11 @@ pub(super) fn run(flags: &LossesFlags) -> ExitCode {
     status
 }
 
-/// Prints the files with lost changes, and acknowledges the losses if the flags ask for it. The exit status is a
-/// failure if losses remain unacknowledged.
+/// Prints the files with lost changes, and acknowledges the losses if the flags say so. The exit status indicates
+/// failure if any losses remain unacknowledged.
 fn list(flags: &LossesFlags) -> Result<ExitCode, Errno> {
-    // The mount serves the list in pages, as numbered extended attributes of its root directory. An empty page ends it.
+    // The mount serves the list in pages, as numbered extended attributes on its root directory. An empty page marks
+    // the end.
     let mut paths = Vec::new();
     let mut page = vec![0; PAGE_BYTES];
     for number in 0_usize.. {
@@ -50,7 +51,7 @@ fn list(flags: &LossesFlags) -> Result<ExitCode, Errno> {
         return Ok(ExitCode::FAILURE);
     }
 
-    // The mount treats the removal of the first page as the acknowledgement.
+    // The mount treats removing the first page as the acknowledgement.
     rustix::fs::removexattr(&flags.directory, format!("{ATTRIBUTE}0"))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,8 +1,8 @@
-//! `yfs members`: adds, removes and replaces members of the store.
+//! `yfs members`: adds, removes and replaces store members.
 //!
-//! An *extent* is an immutable sequence of a file's blocks. It is stored on the members, or in the *bucket* of an
-//! object store. `store` is the client for the primary, and `copies` is the client for all members and their extents.
-//! The *details* are a part of each member's report. They name the members and the bucket.
+//! An extent is an immutable sequence of a file's blocks, stored on the members or in an object storage bucket. `store`
+//! is the client for the primary, and `copies` is the client for all members and their extents. Each member's report
+//! includes *details*, which list the members and the bucket.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
@@ -20,13 +20,13 @@ use crate::model::limits::{OPERATION_TIMEOUT, REFRESH_INTERVAL, VERIFIED_MAX};
 use crate::model::service::MemberChange;
 use crate::plural::counted;
 
-/// Most files that a refusal names.
+/// Maximum number of files to list when refusing a change.
 const NAMED_MAX: usize = 10;
-/// Pause between two looks at the members.
+/// Interval between checks of the members.
 const LOOK: Duration = Duration::from_millis(200);
-/// Time between two lines about a wait.
+/// Interval between progress messages while waiting.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
-/// Time after which each running mount knows a list of members. A silent member delays its questions.
+/// Time after which every running mount has learned a new member list. An unresponsive member delays their queries.
 const KNOWN_AFTER: Duration = REFRESH_INTERVAL.saturating_mul(3);
 
 pub(super) async fn run(command: MembersCommand) -> ExitCode {
@@ -45,8 +45,8 @@ pub(super) async fn run(command: MembersCommand) -> ExitCode {
     }
 }
 
-/// Changes the members, and returns a line for the operator. Unless `accepts_loss` is set, it first checks that no
-/// extent loses its last copy.
+/// Changes the membership, and returns a message for the operator. Unless `accepts_loss` is set, this first checks that
+/// no extent would lose its last copy.
 async fn make(access: &AccessFlags, change: &MemberChange, accepts_loss: bool) -> Result<String, String> {
     let (endpoints, tls) = access.store()?;
     let store = access.client()?;
@@ -59,15 +59,15 @@ async fn make(access: &AccessFlags, change: &MemberChange, accepts_loss: bool) -
                 return Err(format!("the store has no member {id}; run 'yfs status' to list the members"));
             }
             if !accepts_loss {
-                // The wait lets the other members copy what they lack. Only reading the copies proves that they are
+                // Waiting lets the other members copy what they are missing, but only reading the copies proves them
                 // intact.
                 wait_for_others(&copies, &store, id).await?;
                 prove_other_copies(access, &copies, &store, id).await?;
             }
             wait_for_mounts(&copies, &store).await?;
         }
-        // The store gives up the present directory of that member, and with it copies of extents. This is meant for a
-        // lost member, so it must not serve. Unlike a removal, it does not wait for the others to copy from it.
+        // The store abandons that member's current directory, and with it, copies of extents. This is meant for a lost
+        // member, so it must not be active. Unlike a removal, this does not wait for the others to copy from it.
         MemberChange::Replace(id, ref address) => {
             // The primary ignores a repeated replacement, so that case needs no checks.
             is_repeated = copies.wait_for_details(&store).await?.members.contains(&(id, address.clone()));
@@ -81,7 +81,7 @@ async fn make(access: &AccessFlags, change: &MemberChange, accepts_loss: bool) -
                 }
             }
         }
-        // An addition removes no copy, so it needs no check.
+        // Adding a member removes no copies, so it needs no check.
         MemberChange::Add(..) => {}
     }
     // The outer error is a failed request. The inner one is the primary's reason for refusing the change.
@@ -99,8 +99,8 @@ async fn make(access: &AccessFlags, change: &MemberChange, accepts_loss: bool) -
     })
 }
 
-/// Returns an error unless a member other than `leaving` has read each extent without damage. An extent that is written
-/// meanwhile needs no check, because a majority of the members stores it.
+/// Fails unless, for every extent, a member other than `leaving` has read an intact copy. Extents written in the
+/// meantime need no check, because a majority of the members stores them.
 async fn prove_other_copies(
     access: &AccessFlags,
     copies: &Copies,
@@ -109,10 +109,10 @@ async fn prove_other_copies(
 ) -> Result<(), String> {
     let (_, tls) = access.store()?;
     let bucket = copies.wait_for_details(store).await?.bucket;
-    // The rows of the store's database list the extents. The store may keep deleting unused ones during this check.
+    // The store's database rows list the extents. The store may keep deleting unused ones during this check.
     let reader = store.read_state(Extents::Unpinned).await.map_err(|error| error.to_string())?;
 
-    // The extents without a known good copy, each with its file. Those in the bucket depend on no member.
+    // The extents with no known good copy, each with its file. Those in the bucket do not depend on any member.
     let mut unproven: BTreeMap<ExtentId, Ino> = check::check_rows(reader).await?.extents().into_iter().collect();
     if let Some(bucket) = &bucket {
         unproven.retain(|extent, _| !bucket.has(*extent));
@@ -120,9 +120,9 @@ async fn prove_other_copies(
 
     let mut progress = Progress::new("extents found on other members", Some(unproven.len() as u64));
     for (endpoint, report) in copies.reports().await {
-        // A member that does not answer proves nothing, so skipping it is safe.
+        // A member that does not respond proves nothing, so skipping it is safe.
         let Ok((status, _)) = report else { continue };
-        // A copy counts only on a member that belongs to the store after the change.
+        // A copy only counts if its member will still belong to the store after the change.
         let is_listed = copies.details().members.iter().any(|(id, _)| *id == status.member);
         if status.member == leaving || !is_listed {
             continue;
@@ -151,7 +151,7 @@ async fn prove_other_copies(
     ))
 }
 
-/// Lets a member read the unproven extents, and removes those that it has without damage. Stops if a request fails.
+/// Asks a member to read the unproven extents, and removes those that it has intact. Stops if a request fails.
 async fn remove_verified(member: &Member, unproven: &mut BTreeMap<ExtentId, Ino>, progress: &mut Progress) {
     let extents: Vec<ExtentId> = unproven.keys().copied().collect();
     for batch in extents.chunks(VERIFIED_MAX) {
@@ -165,8 +165,8 @@ async fn remove_verified(member: &Member, unproven: &mut BTreeMap<ExtentId, Ino>
     }
 }
 
-/// Waits until the other members have all extents that exist now. A later extent is on a majority of the
-/// members, so at least one of them has it.
+/// Waits until the other members have all extents that exist now. Any later extent is on a majority of the members, so
+/// at least one of them has it.
 async fn wait_for_others(copies: &Copies, store: &StoreClient, removed: u64) -> Result<(), String> {
     let primary = copies.wait_for_details(store).await?;
     let mut said_at = Instant::now();
@@ -179,7 +179,7 @@ async fn wait_for_others(copies: &Copies, store: &StoreClient, removed: u64) -> 
                      first"
                 ));
             };
-            // `complete_op` is the last op after which the member had all extents that files referred to.
+            // `complete_op` is the last op as of which the member had all extents that files referred to.
             if details.complete_op >= primary.op {
                 break;
             }
@@ -197,8 +197,8 @@ async fn wait_for_others(copies: &Copies, store: &StoreClient, removed: u64) -> 
     Ok(())
 }
 
-/// Waits until the mounts know the present members. A mount learns of members only from those that it
-/// knows, so it would lose the store if they all left first.
+/// Waits until the mounts know the current members. A mount only learns about members from those that it already knows,
+/// so it would lose track of the store if they all left first.
 async fn wait_for_mounts(copies: &Copies, store: &StoreClient) -> Result<(), String> {
     let age = Duration::from_millis(copies.wait_for_details(store).await?.view_age_ms);
     let has_mounts = copies.refresh().await?.iter().any(|(status, _)| !status.mounts.is_empty());

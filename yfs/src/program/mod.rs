@@ -1,4 +1,4 @@
-//! The program `yfs` and its subcommands.
+//! The `yfs` binary and its subcommands.
 
 mod backup;
 mod boot;
@@ -30,7 +30,7 @@ use rsm_service::{EXIT_FAULT, Program};
 
 use self::flags::{BucketCommand, Command, Flags};
 
-/// The names under which users see this program.
+/// The names by which users know this binary.
 pub(crate) const PROGRAM: Program = Program {
     name: "yfs",
     crates: &["yfs", "fuser"],
@@ -38,15 +38,15 @@ pub(crate) const PROGRAM: Program = Program {
     metrics: "yfs_store",
     cluster: "yfs",
     contents: "files",
-    // The log must be large enough for snapshots of a full file system without a database. With one,
-    // it decides how long a member can be away before it has to copy the database.
+    // Without a database, the log must be large enough for snapshots of a full file system. With one, its size
+    // determines how long a member can be offline before it has to copy the database.
     log_mib: 512,
 };
 
-/// Runs the program `yfs` with the arguments of this process. Call it from `main`.
+/// Runs `yfs` with this process's arguments. Call this from `main`.
 ///
-/// Under the name `lock-server`, it is the lock server, which `yfs dev` uses. Under the names
-/// `mount.yfs` and `umount.yfs`, it is the helper of mount(8) and umount(8).
+/// When invoked as `lock-server`, it acts as the lock server, which `yfs dev` relies on. When invoked as `mount.yfs` or
+/// `umount.yfs`, it acts as the helper for mount(8) or umount(8).
 pub fn command_line() -> ExitCode {
     let name = std::env::args_os().next().map(PathBuf::from);
     match name.as_deref().and_then(Path::file_name).and_then(OsStr::to_str) {

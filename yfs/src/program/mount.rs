@@ -20,18 +20,18 @@ use crate::model::change::Place;
 use crate::mount::keeper::{Mount, MountSettings};
 use crate::mount::serving::{Changes, FileSystem};
 
-/// Default filter of the log. fuser warns about each request that this file system does not support, and tarpc
-/// about each call that a failover interrupts, although the mount repeats it.
+/// The default log filter. fuser warns about every request that this file system does not support, and tarpc about
+/// every call that a failover interrupts, even though the mount retries it.
 const LOG_FILTER: &str = "info,fuser=error,tarpc=off";
-/// Threads that read requests of the kernel.
+/// Number of threads that read kernel requests.
 const THREADS: usize = 2;
-/// Longest wait for programs that use the file system when it is unmounted.
+/// How long to wait for applications that are still using the file system when it is unmounted.
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Mounts the file system.
 pub(super) fn run(flags: MountFlags) -> ExitCode {
     PROGRAM.start_log(LOG_FILTER);
-    // Several threads, because a request of the kernel may wait for another one.
+    // Use several threads, because one kernel request may wait for another.
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
     let runtime = match runtime {
         Ok(runtime) => runtime,
@@ -45,7 +45,7 @@ pub(super) fn run(flags: MountFlags) -> ExitCode {
 }
 
 async fn serve(flags: MountFlags) -> Result<(), String> {
-    // Without a handler, SIGHUP would kill the mount. This comes first, because the following steps can block.
+    // Without a handler, SIGHUP would kill the mount. Install it first, because the following steps can block.
     let hangups = signal(SignalKind::hangup()).map_err(|error| format!("cannot install signal handlers: {error}"))?;
     if !rustix::process::geteuid().is_root() {
         return Err("only root can mount yfs, because the mount is shared by all users on this host; use sudo".into());
@@ -82,7 +82,7 @@ async fn serve(flags: MountFlags) -> Result<(), String> {
     let stopped = tokio::select! {
         biased;
         stopped = mount.stop() => stopped,
-        // If the servers are away, only a second signal ends the program.
+        // If the servers are unreachable, only a second signal makes the process exit.
         _ = signals.next() => {
             mount.give_up_changes("the mount was stopped");
             Err("the mount was stopped before they were saved".into())
@@ -91,7 +91,7 @@ async fn serve(flags: MountFlags) -> Result<(), String> {
     served.and(stopped.map_err(|error| format!("the most recent changes may have been lost: {error}")))
 }
 
-/// SIGHUP means the same as for a member.
+/// Reloads the certificates on SIGHUP, as a member does.
 fn read_certificates_on_hangup(mut hangups: Signal, settings: &MountSettings) {
     let certificates = [settings.locks_tls.clone(), settings.store_tls.clone()];
     drop(tokio::spawn(async move {
@@ -101,18 +101,18 @@ fn read_certificates_on_hangup(mut hangups: Signal, settings: &MountSettings) {
     }));
 }
 
-/// The source of the mount as in `/etc/fstab`, by which `mount -a` sees that it is mounted.
+/// The mount's source as written in `/etc/fstab`, which is how `mount -a` sees that it is mounted.
 fn source(settings: &MountSettings) -> String {
     format!("{}/{}", list(&settings.locks), list(&settings.store))
 }
 
-/// Addresses, separated by commas.
+/// Formats addresses as a comma-separated list.
 pub(super) fn list(endpoints: &[Endpoint]) -> String {
     endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
-/// Mounts the file system at `directory`, and serves the kernel until it is unmounted. A stop signal unmounts it.
-/// `source` is the name of the file system in the mount table.
+/// Mounts the file system at `directory`, and serves kernel requests until it is unmounted. A stop signal unmounts it.
+/// `source` is the file system's name in the mount table.
 async fn serve_kernel(
     mount: Arc<Mount>,
     source: String,
@@ -138,8 +138,8 @@ async fn serve_kernel(
     mount.pages.connect(session.as_fd().try_clone_to_owned().map_err(problem)?, Handle::current());
     let mut unmounter = session.unmount_callable();
 
-    // With `--detach`, the process leaves its caller's session and process group to run in the background. It does so
-    // only after mounting, because autofs recognises the processes that mount for it by their group.
+    // With `--detach`, the process leaves its caller's session and process group to run in the background. It only does
+    // so after mounting, because autofs recognises the processes that mount on its behalf by their group.
     if flags.detach {
         rustix::process::setsid().map_err(|error| problem(error.into()))?;
     }
@@ -151,12 +151,12 @@ async fn serve_kernel(
     tracing::info!("mounted at {}", directory.display());
 
     tokio::select! {
-        // The outer error is a panic of the serving thread. The inner one comes from the FUSE session.
+        // The outer error is a panic on the serving thread, and the inner one comes from the FUSE session.
         ended = &mut served => return ended.map_err(|bug| bug.to_string())?.map_err(problem),
         _ = signals.next() => {}
     }
 
-    // Operations that wait for the end of an outage must not delay the stop.
+    // Operations that are waiting out an outage must not delay the shutdown.
     mount.end_grace();
     unmounter.unmount().map_err(problem)?;
     match tokio::time::timeout(UNMOUNT_TIMEOUT, served).await {
@@ -171,7 +171,7 @@ async fn serve_kernel(
     }
 }
 
-/// Translates the mount options into the configuration of the FUSE session.
+/// Translates the mount options into the FUSE session's configuration.
 fn fuse_config(source: &str, flags: &MountFlags) -> Config {
     let subtype = MountOption::Subtype("yfs".into());
     let mut options = vec![MountOption::FSName(source.to_owned()), subtype, MountOption::DefaultPermissions];
@@ -190,10 +190,10 @@ fn fuse_config(source: &str, flags: &MountFlags) -> Config {
 
     let mut config = Config::default();
     config.mount_options = options;
-    // All users of the host can use the mount. With `DefaultPermissions`, the kernel checks their permissions.
+    // All users on the host can use the mount. With `DefaultPermissions`, the kernel checks their permissions.
     config.acl = SessionACL::All;
     config.n_threads = Some(THREADS);
-    // Each thread reads requests from its own descriptor of the FUSE device.
+    // Each thread reads requests from its own FUSE device descriptor.
     config.clone_fd = true;
     config
 }
@@ -213,7 +213,7 @@ fn has_option(flags: &MountFlags, name: &str) -> bool {
     flags.options.iter().any(|option| option == name)
 }
 
-/// Makes umount(8) wait for the last changes of this mount. A failure only logs a warning.
+/// Makes umount(8) wait for this mount's last changes. A failure only logs a warning.
 async fn register_umount_helper(source: String, directory: &Path) {
     let path = directory.to_owned();
     let register = move || {
@@ -224,16 +224,16 @@ async fn register_umount_helper(source: String, directory: &Path) {
     drop(tokio::task::spawn_blocking(register).await);
 }
 
-/// Whether a FUSE file system is mounted at this directory itself.
+/// Whether a FUSE file system is mounted at exactly this directory.
 pub(super) fn is_mounted(directory: &Path) -> bool {
     let device = |path: &Path| rustix::fs::stat(path).map(|found| found.st_dev);
     rustix::fs::statfs(directory).is_ok_and(|found| found.f_type == libc::FUSE_SUPER_MAGIC)
         && device(directory) != device(&directory.join(".."))
 }
 
-/// Removes the mount of a process that was killed. Otherwise every access to the directory fails.
+/// Removes a mount left behind by a killed process. Otherwise, every access to the directory fails.
 fn detach_dead_mount(directory: &Path) {
-    // The kernel may still know the attributes of the directory, so stat(2) can succeed.
+    // The kernel may still have the directory's attributes cached, so stat(2) can succeed.
     if rustix::fs::statfs(directory).is_err_and(|error| error == Errno::NOTCONN) {
         tracing::info!("removing a stale mount at {}, whose process has exited", directory.display());
         unmount(directory, UnmountFlags::DETACH).unwrap_or_default();

@@ -1,8 +1,8 @@
-//! `mount.yfs`, which mount(8) starts: `mount.yfs SOURCE DIR [-o OPTIONS]`.
+//! `mount.yfs`, which mount(8) runs as `mount.yfs SOURCE DIR [-o OPTIONS]`.
 //!
-//! The source has the addresses of the lock servers and of the store's members, with a slash
-//! between them. The helper starts `yfs mount` in the background and ends when the file system is
-//! mounted. Until then, it prints what the mount waits for.
+//! The source lists the addresses of the lock servers and of the store's members, separated by a slash. The helper
+//! starts `yfs mount` in the background, and exits once the file system is mounted. Until then, it prints what the
+//! mount is waiting for.
 
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
@@ -18,12 +18,12 @@ use super::flags::MOUNT_OPTIONS;
 use super::mount::is_mounted;
 use super::{PROGRAM, umount_helper};
 
-/// Names under which mount(8) starts this program.
+/// The names under which mount(8) runs this binary.
 const NAMES: [&str; 2] = ["mount.yfs", "mount.fuse.yfs"];
 const USAGE: &str = "usage: mount.yfs LOCK-SERVERS/STORE-MEMBERS DIR [-fnsv] [-o OPTIONS]";
-/// Log of the mounts that this helper starts.
+/// The log file for mounts that this helper starts.
 const LOG: &str = "/var/log/yfs.log";
-/// Options with a value that belong to `yfs mount`.
+/// Options that take a value and belong to `yfs mount`.
 const OWN_OPTIONS: [&str; 12] = [
     "tls-cert",
     "tls-key",
@@ -41,42 +41,42 @@ const OWN_OPTIONS: [&str; 12] = [
 /// Pairs of an option and the earlier option that it cancels.
 const OPPOSITES: [(&str, &str); 5] =
     [("rw", "ro"), ("suid", "nosuid"), ("dev", "nodev"), ("exec", "noexec"), ("async", "sync")];
-/// Options that mount(8) itself carries out, and options that describe what yfs always does.
+/// Options that mount(8) handles itself, and options that describe what yfs always does.
 const SATISFIED: &str = "_netdev allow_other atime auto comment default_permissions defaults diratime group helper \
     lazytime loud noatime noauto nodiratime nofail nogroup noiversion nolazytime nomand noowner norelatime \
     nostrictatime nouser nousers owner relatime silent symfollow uhelper user users";
-/// How much of the log is searched for the error of a failed mount, in bytes. The log can be huge.
+/// How many bytes of the log, which can be huge, are searched for a failed mount's error.
 const TAIL_BYTES: u64 = 64 << 10;
 /// Exit status for a failed mount or unmount.
 pub(super) const EXIT_FAILED: u8 = 32;
-/// Pause between two looks at the mount.
+/// Interval between checks of the mount.
 const LOOK: Duration = Duration::from_millis(50);
 
 /// What mount(8) asks for.
 #[derive(Debug)]
 struct Request {
-    /// The arguments of `yfs mount`.
+    /// The arguments for `yfs mount`.
     arguments: Vec<String>,
     source: String,
     dir: PathBuf,
     log: PathBuf,
-    /// Only the arguments are checked.
+    /// Whether to only check the arguments.
     is_fake: bool,
 }
 
-/// The arguments of the helper, sorted by kind.
+/// The helper's arguments, grouped by kind.
 #[derive(Debug, Default)]
 struct CommandLine<'a> {
     /// The source and the directory, if the command line is valid.
     operands: Vec<&'a str>,
     /// The mount options, in order.
     options: Vec<&'a str>,
-    /// The letters of the flags `-f`, `-n`, `-s` and `-v` that are set.
+    /// The letters of whichever of `-f`, `-n`, `-s` and `-v` are set.
     switches: String,
 }
 
-/// Whether the program was started as this helper. For the type `fuse.yfs`, `mount.fuse` starts
-/// `yfs SOURCE DIR -o OPTIONS`.
+/// Whether the binary was invoked as this helper. For the `fuse.yfs` type, `mount.fuse` runs `yfs SOURCE DIR -o
+/// OPTIONS`.
 pub(super) fn is_meant(name: &str, arguments: impl Iterator<Item = OsString>) -> bool {
     let is_source =
         |source: &OsString| source.to_str().is_some_and(|text| text.contains('/') && !text.starts_with('-'));
@@ -84,7 +84,7 @@ pub(super) fn is_meant(name: &str, arguments: impl Iterator<Item = OsString>) ->
         || matches!(&arguments.collect::<Vec<_>>()[..], [_, source, _, flag, _] if is_source(source) && flag == "-o")
 }
 
-/// Mounts as the arguments say.
+/// Mounts the file system as specified by the arguments.
 pub(super) fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     match mount(&arguments.map(|argument| argument.to_string_lossy().into_owned()).collect::<Vec<_>>()) {
         Ok(()) => ExitCode::SUCCESS,
@@ -95,7 +95,7 @@ pub(super) fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     }
 }
 
-/// Starts `yfs mount` in the background, and waits until it has mounted the directory or has ended.
+/// Starts `yfs mount` in the background, and waits until it has mounted the directory or exited.
 fn mount(arguments: &[String]) -> Result<(), String> {
     let Request { arguments, source, dir, log, is_fake } = translate(arguments)?;
     if is_fake {
@@ -113,7 +113,7 @@ fn mount(arguments: &[String]) -> Result<(), String> {
 
     while !is_mounted(&dir) {
         if let Ok(Some(status)) = process.try_wait() {
-            // The process has written its error to the log just before it ended.
+            // The process wrote its error to the log just before it exited.
             let text = read_tail(&log).unwrap_or_default();
             let line = text.lines().last().unwrap_or("the mount process exited without logging an error");
             return Err(format!("{} ({status})", line.strip_prefix("yfs: ").unwrap_or(line)));
@@ -137,21 +137,21 @@ fn read_tail(log: &Path) -> io::Result<String> {
 
 /// Starts this binary as `yfs`, with its stderr appended to `log`.
 fn spawn_mount(arguments: &[String], log: &Path) -> io::Result<Child> {
-    // The log has paths from the private directories of all users.
+    // The log contains paths from all users' private directories.
     let log = std::fs::File::options().create(true).append(true).mode(0o600).open(log)?;
     let mut process = Command::new(std::env::current_exe()?);
     process.arg0(PROGRAM.name).args(arguments).arg("--detach").current_dir("/");
     process.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log).spawn()
 }
 
-/// Prints the lines in which the mount reports what it waits for.
+/// Prints the lines in which the mount reports what it is waiting for.
 fn print_wait_reasons(reasons: ChildStdout) {
     for line in BufReader::new(reasons).lines().map_while(Result::ok) {
         PROGRAM.warn(&line);
     }
 }
 
-/// Translates the command line of the helper into that of `yfs mount`.
+/// Translates the helper's command line into one for `yfs mount`.
 fn translate(arguments: &[String]) -> Result<Request, String> {
     let CommandLine { operands, options, switches } = parse_command_line(arguments)?;
     let [source, dir] = operands[..] else { return Err(USAGE.into()) };
@@ -165,13 +165,13 @@ fn translate(arguments: &[String]) -> Result<Request, String> {
         return Err("yfs does not support remount; to change a mount's options, unmount it and mount it again".into());
     }
 
-    // `mount -s` asks to ignore unknown options.
+    // `mount -s` asks us to ignore unknown options.
     let ignores_unknown = switches.contains('s');
     let (flags, log) = translate_options(&options, ignores_unknown)?;
 
     let mut arguments = vec!["mount".to_owned(), format!("--locks={locks}"), format!("--store={store}")];
     arguments.extend(flags);
-    // The path must be absolute, because the mount's process runs in the root directory.
+    // The path must be absolute, because the mount process runs in the root directory.
     let dir = Path::new(dir)
         .canonicalize()
         .map_err(|error| format!("cannot use the mount point {}: {error}", quoted(dir)))?;
@@ -179,14 +179,14 @@ fn translate(arguments: &[String]) -> Result<Request, String> {
     Ok(Request { arguments, source: source.to_owned(), dir, log, is_fake: switches.contains('f') })
 }
 
-/// Sorts the arguments after the name of the program. Returns an error for an unknown or unsupported flag.
+/// Groups the arguments that follow the command name. Fails on an unknown or unsupported flag.
 fn parse_command_line(arguments: &[String]) -> Result<CommandLine<'_>, String> {
     let mut parsed = CommandLine::default();
     let mut rest = arguments.iter().skip(1);
     while let Some(argument) = rest.next() {
         match argument.strip_prefix('-') {
             Some("o") => parsed.options.extend(rest.next().ok_or(USAGE)?.split(',')),
-            // The value is the type of the file system, which is known.
+            // The value is the file system type, which we already know.
             Some("t") => drop(rest.next()),
             Some("N") => {
                 return Err("-N is not supported; to mount in another namespace, run mount under nsenter".into());
@@ -201,11 +201,11 @@ fn parse_command_line(arguments: &[String]) -> Result<CommandLine<'_>, String> {
     Ok(parsed)
 }
 
-/// Returns the flags of `yfs mount` for these mount options, and the path of the log.
+/// Returns the `yfs mount` flags for these mount options, and the path of the log.
 fn translate_options(options: &[&str], ignores_unknown: bool) -> Result<(Vec<String>, PathBuf), String> {
     let mut flags = Vec::new();
     let mut log = PathBuf::from(LOG);
-    // The options for the kernel, such as `ro` and `nosuid`. They share one flag.
+    // Kernel options, such as `ro` and `nosuid`, are all passed in one flag.
     let mut kernel_options: Vec<&str> = Vec::new();
 
     for &option in options {
@@ -237,7 +237,7 @@ fn translate_options(options: &[&str], ignores_unknown: bool) -> Result<(Vec<Str
     Ok((flags, log))
 }
 
-/// Whether an option is empty, is in [`SATISFIED`], or is meant for another program, such as `x-systemd.automount`.
+/// Whether an option is empty, is in [`SATISFIED`], or is meant for another tool, such as `x-systemd.automount`.
 fn needs_no_action(option: &str) -> bool {
     let (name, _) = option.split_once('=').unwrap_or((option, ""));
     let is_for_other_program = name.starts_with("x-") || name.starts_with("X-");

@@ -1,14 +1,14 @@
-//! Shows the progress of a long command on stderr.
+//! Shows a long-running command's progress on stderr.
 
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
-/// Time before the first line, and between two lines on a terminal.
+/// Delay before the first line, and between lines, on a terminal.
 const TERMINAL_INTERVAL: Duration = Duration::from_secs(1);
-/// Time before the first line, and between two lines in a log.
+/// Delay before the first line, and between lines, in a log.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// One step of a command. A step that ends quickly prints nothing.
+/// One step of a command. A step that finishes quickly prints nothing.
 #[derive(Debug)]
 pub(super) struct Progress {
     what: &'static str,
@@ -16,12 +16,12 @@ pub(super) struct Progress {
     total: Option<u64>,
     shown_at: Instant,
     is_terminal: bool,
-    /// The terminal shows a line that the next one overwrites.
+    /// Whether the terminal is showing a line that the next one will overwrite.
     has_line: bool,
 }
 
 impl Progress {
-    /// `what` names the unit and the work, as in "extents copied".
+    /// `what` describes the unit and the work, as in "extents copied".
     pub(super) fn new(what: &'static str, total: Option<u64>) -> Self {
         let is_terminal = std::io::stderr().is_terminal();
         Progress { what, done: 0, total, shown_at: Instant::now(), is_terminal, has_line: false }

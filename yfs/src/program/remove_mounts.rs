@@ -1,4 +1,4 @@
-//! `yfs remove-mounts`: lets the file system be used with other lock servers.
+//! `yfs remove-mounts`: allows the file system to be used with different lock servers.
 
 use std::process::ExitCode;
 

@@ -1,8 +1,7 @@
 //! `yfs restore`: creates the first member of a new store from a backup.
 //!
-//! The new file system has a new id, so it never uses databases, locks or objects of the old one. Its
-//! directory is made under another name and then renamed. Damage in the backup costs only the files
-//! that it touches.
+//! The new file system gets a new id, so it never uses the old one's databases, locks or objects. Its directory is
+//! built under a temporary name and then renamed. Damage in the backup only costs the files that it affects.
 
 use std::error::Error;
 use std::fs::{self, File};
@@ -29,7 +28,7 @@ use crate::store::state::machine::Head;
 use crate::store::state::rows::Rows;
 use crate::store::state::salvage::Salvage;
 
-/// Size of the salvaged rows that are written in one transaction, in bytes.
+/// How many bytes of salvaged rows are written per transaction.
 const TRANSACTION_BYTES: usize = 32 << 20;
 
 pub(super) fn run(flags: RestoreFlags) -> ExitCode {
@@ -58,7 +57,7 @@ fn restore(backup: &Path, settings: &NodeSettings) -> Result<Outcome, Box<dyn Er
     }
     let parent = dir.parent().ok_or("--data-dir must not be the root directory")?;
     daemon::files::create_dir(parent, 0o755)?;
-    // Only this command uses the name, so it has at most the remains of an earlier attempt.
+    // Only this command uses this name, so anything there is left over from an earlier attempt.
     let work = dir.with_added_extension("yfs-restore");
     fs::remove_dir_all(&work)
         .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
@@ -78,15 +77,15 @@ fn restore(backup: &Path, settings: &NodeSettings) -> Result<Outcome, Box<dyn Er
     made
 }
 
-/// Creates the data directory `member` in `work`, with the database and the extents of the backup. The outcome names
-/// the files that are lost or damaged. Returns an error if no file can be read.
+/// Creates the `member` data directory in `work`, with the backup's database and extents. The outcome lists the files
+/// that are lost or damaged. Fails if no file can be read.
 fn make(backup: &Path, work: &Path, settings: &NodeSettings) -> Result<Outcome, Box<dyn Error>> {
     let from = backup.join(FILE);
     let to = work.join(FILE);
     let contents = Contents::read(&from)?;
     let (mut database, mut head, mut image, mut problems) = copy_or_salvage(&contents, &from, &to)?;
     if let Some(damage) = &contents.damage {
-        // The salvage always creates a root directory, so one inode does not count as a result.
+        // Salvaging always creates a root directory, so a single inode does not count as a result.
         if contents.saved.is_none() && image.totals.inodes <= 1 {
             return Err(format!(
                 "the backup's database is damaged ({damage}) and no files can be recovered; use another backup"
@@ -100,14 +99,14 @@ fn make(backup: &Path, work: &Path, settings: &NodeSettings) -> Result<Outcome, 
         }
     }
 
-    // The new file system gets a random id. It continues at the op of the backup, or at 1 if that number is lost.
+    // The new file system gets a random id. It continues from the backup's op, or from 1 if that number is lost.
     head.restore_as(rand::random(), &mut image);
     let saved = Saved::new(contents.saved.as_ref().map_or(1, |saved| saved.op), &head, &image);
     image.rows.set(keys::HEAD, Some(saved.encode()));
     database.write(&image.rows.freeze())?;
     database.rename(FILE)?;
 
-    // The replica starts from a snapshot that only names the state of the database.
+    // The replica starts from a snapshot that merely refers to the database's state.
     let member = work.join("member");
     let data_dir = &settings.data_dir;
     let settings = NodeSettings { data_dir: member.clone(), ..settings.clone() };
@@ -129,7 +128,8 @@ fn make(backup: &Path, work: &Path, settings: &NodeSettings) -> Result<Outcome, 
     Ok(Outcome { problems, summary })
 }
 
-/// Copies the extents that the files of `image` use from the backup to `dir`. Returns those that lack a used block.
+/// Copies the extents used by the files in `image` from the backup to `dir`. Returns those that are missing a used
+/// block.
 fn copy_extents(
     contents: &Contents,
     image: &Image,
@@ -140,7 +140,7 @@ fn copy_extents(
     for extent in image.extents() {
         let mut blocks = contents.blocks(extent);
         if contents.lacking(extent, &blocks).is_empty() {
-            // No file uses a missing block. Zeros replace it, because members copy only extents without damage.
+            // Fill missing blocks that no file uses with zeros, because members only copy undamaged extents.
             let last = blocks.last_key_value().map_or(0, |(last, _)| *last);
             for number in 0..last {
                 blocks.entry(number).or_insert_with(|| vec![0; BLOCK_BYTES].into());
@@ -159,7 +159,7 @@ fn copy_or_salvage(contents: &Contents, from: &Path, to: &Path) -> io::Result<(D
     if contents.damage.is_none()
         && let Some(saved) = &contents.saved
     {
-        // This can still fail, because the scan ignores some fields of the header, which redb may refuse.
+        // This can still fail, because the scan ignores some header fields that redb may reject.
         let copied = copy(from, to, saved);
         if let Ok((database, image)) = copied {
             return Ok((database, saved.head(), image, Vec::new()));
@@ -175,7 +175,7 @@ fn copy(from: &Path, to: &Path, saved: &Saved) -> io::Result<(Database, Image)> 
     Ok((database, image))
 }
 
-/// Writes the readable rows of a damaged database to a new one. Also returns one line for each loss.
+/// Copies a damaged database's readable rows into a new one. Also returns one line for each loss.
 fn salvage(from: &Path, to: &Path) -> io::Result<(Database, Head, Image, Vec<String>)> {
     let database = Database::create(to)?;
     let mut salvage = Salvage::default();

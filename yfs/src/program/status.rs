@@ -1,4 +1,4 @@
-//! `yfs status`: the store's members and all mounts.
+//! `yfs status`: shows the store's members and all mounts.
 
 use std::process::ExitCode;
 
@@ -12,14 +12,14 @@ use crate::model::limits::SPACE_BYTES;
 use crate::model::service::{Details, MountStatus, StoreStatus};
 use crate::plural::counted;
 
-/// Asks all members for their state, and prints it as text or JSON. Fails if no member answers.
+/// Queries all members for their status, and prints it as text or JSON. Fails if no member responds.
 pub(super) async fn run(flags: StatusFlags) -> ExitCode {
     let (endpoints, tls) = match flags.access.store() {
         Ok(store) => store,
         Err(line) => return PROGRAM.complain(&line),
     };
 
-    // The store may have members that were not named.
+    // The store may have members besides those that were specified.
     let copies = Copies::new(&endpoints, tls);
     let answers = copies.reports().await;
     let mut members = Vec::new();
@@ -52,7 +52,7 @@ pub(super) async fn run(flags: StatusFlags) -> ExitCode {
     PROGRAM.print(&lines.concat())
 }
 
-/// One JSON object with the members that have answered, and with the file system as `newest` reports it.
+/// Builds a JSON object with the members that responded, and the file system as reported by `newest`.
 fn store_json(members: &[(String, Report)], newest: &Report) -> Value {
     let (status, details) = newest;
     let upgraded = details_if_upgraded(newest);
@@ -60,7 +60,7 @@ fn store_json(members: &[(String, Report)], newest: &Report) -> Value {
         let bucket = &used.address;
         json!({ "name": bucket.name, "prefix": bucket.prefix, "endpoint": bucket.endpoint, "region": bucket.region })
     });
-    // A member that is stopping reports no details. The totals are then null.
+    // A member that is shutting down reports no details, in which case the totals are null.
     let totals = details.as_ref().map(|details| details.totals);
 
     json!({
@@ -97,7 +97,7 @@ fn mount_json(mount: &MountStatus) -> Value {
     json!({ "directory": place.directory, "host": place.host, "pid": place.pid, "session": mount.session })
 }
 
-/// One line with the role of a member, its free space, and what it still has to copy.
+/// Formats a line with a member's role, its free space, and what it still has to copy.
 fn member_line(endpoint: &str, (status, details): &Report) -> String {
     let role = if status.is_primary {
         "primary"
@@ -121,7 +121,7 @@ fn member_line(endpoint: &str, (status, details): &Report) -> String {
     format!("member {} at {endpoint}: {role}, {free_gib} GiB free{missing}\n", status.member)
 }
 
-/// The mounts and the used space. `newest` is the report of the primary, if a primary serves.
+/// Describes the mounts and the used space. `newest` is the primary's report, if there is an active primary.
 fn file_system_lines(newest: &Report) -> Vec<String> {
     let (status, _) = newest;
     let mut lines = Vec::new();
@@ -170,7 +170,7 @@ fn space_without_database(status: &StoreStatus) -> String {
     )
 }
 
-/// The details of a report, if the store has a database (format 2). Only such a store has an id.
+/// A report's details, if the store has a database (format 2). Only such a store has an id.
 fn details_if_upgraded((_, details): &Report) -> Option<&Details> {
     details.as_ref().filter(|details| details.id.is_some())
 }

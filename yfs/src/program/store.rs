@@ -1,4 +1,4 @@
-//! `yfs store`: a member of the store.
+//! `yfs store`: runs a store member.
 
 use std::process::ExitCode;
 
@@ -10,7 +10,8 @@ use crate::store::server;
 
 /// Runs the member until a signal arrives or it cannot continue.
 pub(super) async fn run(flags: StoreFlags) -> ExitCode {
-    // The flag and the key are unknown, and so rejected. An ignored variable would suggest that rules protect the files.
+    // The equivalent flag and config key are rejected as unknown. Ignoring the variable would suggest that access rules
+    // protect the files.
     if std::env::var_os("YFS_STORE_ACCESS_RULES").is_some_and(|rules| !rules.is_empty()) {
         return PROGRAM.complain("yfs does not support access rules; unset YFS_STORE_ACCESS_RULES");
     }

@@ -1,7 +1,7 @@
-//! `umount.yfs`, which umount(8) starts: `umount.yfs DIR [-flnrv]`.
+//! `umount.yfs`, which umount(8) runs as `umount.yfs DIR [-flnrv]`.
 //!
-//! The kernel does not wait for a FUSE file system when it is unmounted. This helper unmounts it and
-//! then waits until the store has all changes of the mount, and until the mount has ended its session.
+//! The kernel does not wait for a FUSE file system when unmounting it. This helper unmounts it, and then waits until
+//! the store has all of the mount's changes and the mount has ended its session.
 
 use std::ffi::OsString;
 use std::os::fd::{AsFd, OwnedFd};
@@ -18,19 +18,19 @@ use super::PROGRAM;
 use super::mount_helper::EXIT_FAILED;
 use crate::model::limits::OPERATION_TIMEOUT;
 
-/// Names under which umount(8) starts this program.
+/// The names under which umount(8) runs this binary.
 pub(super) const NAMES: [&str; 2] = ["umount.yfs", "umount.fuse.yfs"];
 /// Where umount(8) looks for the helper.
 const INSTALLED: &str = "/sbin/umount.yfs";
-/// Longest wait for the end of the mount's process. It keeps running if the file system has another mount point.
+/// How long to wait for the mount process to exit. It keeps running if the file system has another mount point.
 const END_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause between two checks for that end.
+/// Interval between checks of whether it has exited.
 const END_PAUSE: Duration = Duration::from_millis(20);
-/// A sync that fails within this time reports lost changes, not an outage. The exact value is arbitrary, but it must be
-/// well below [`OPERATION_TIMEOUT`].
+/// A sync that fails within this time indicates lost changes rather than an outage. The exact value is arbitrary, but
+/// it must be well below [`OPERATION_TIMEOUT`].
 const LOSS_REPORTED_WITHIN: Duration = Duration::from_secs(10);
 
-/// Unmounts as the arguments say.
+/// Unmounts the file system as specified by the arguments.
 pub(super) fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     unmount(&arguments.skip(1).collect::<Vec<_>>()).unwrap_or_else(|line| {
         PROGRAM.warn(&line);
@@ -38,8 +38,8 @@ pub(super) fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     })
 }
 
-/// Makes umount(8) use this helper for a mount, if the helper is installed. Without an entry in the
-/// table of mount(8), umount(8) looks only for the helper of the type `fuse`.
+/// Makes umount(8) use this helper for a mount, if the helper is installed. Without an entry in mount(8)'s table,
+/// umount(8) only looks for the generic `fuse` helper.
 pub(super) fn register(source: &str, dir: &Path) -> Result<(), String> {
     if !Path::new(INSTALLED).exists() {
         return Ok(());
@@ -58,13 +58,13 @@ pub(super) fn register(source: &str, dir: &Path) -> Result<(), String> {
     ))
 }
 
-/// Locks the local directory before it is mounted. The mount keeps the lock until it has ended its session.
+/// Locks the local directory before it is mounted over. The mount holds the lock until it has ended its session.
 pub(super) fn show_running(dir: &Path) -> Option<OwnedFd> {
     open_local(dir).filter(|local| flock(local, FlockOperation::NonBlockingLockShared).is_ok())
 }
 
-/// At a shutdown, the servers of this host stop next. A session that has not ended by then keeps its locks
-/// for a whole lease.
+/// During a shutdown, this host's servers stop next. A session that has not ended by then keeps its locks for a whole
+/// lease.
 fn wait_for_end(dir: &Path) {
     let (Some(local), began) = (open_local(dir), Instant::now()) else { return };
     while flock(&local, FlockOperation::NonBlockingLockExclusive) == Err(Errno::AGAIN) && began.elapsed() < END_TIMEOUT
@@ -80,21 +80,21 @@ fn open_local(dir: &Path) -> Option<OwnedFd> {
     rustix::fs::openat(path, ".", OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).ok()
 }
 
-/// Unmounts with umount(8), and returns its exit status. Returns an error if the store may lack changes of the mount.
+/// Unmounts with umount(8), and returns its exit status. Fails if the store may be missing some of the mount's changes.
 ///
-/// It waits for the store, and then for the mount's process. `--force` skips both waits, and `--lazy` the second.
+/// This waits for the store, and then for the mount process. `--force` skips both waits, and `--lazy` the second.
 fn unmount(arguments: &[OsString]) -> Result<ExitCode, String> {
     let (dir, flags) = parse_arguments(arguments)?;
     let is_forced = has_flag(&flags, "--force", 'f');
     let is_lazy = has_flag(&flags, "--lazy", 'l');
 
-    // Programs can write until the unmount, so only a sync after it covers all changes. This copy of the mount keeps
-    // the file system reachable for that sync, but does not make the directory busy.
+    // Applications can write right up to the unmount, so only a sync afterwards covers all changes. This clone of the
+    // mount keeps the file system reachable for that sync, without making the directory busy.
     let copy = open_tree(CWD, dir, OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC);
-    // Without a copy, the changes can only be stored beforehand.
+    // Without a clone, the changes can only be stored beforehand.
     let stored_beforehand = if copy.is_err() && !is_forced { sync(CWD, dir) } else { Ok(()) };
 
-    // Unlike the system call, umount(8) also updates its own table. With `--internal-only`, it starts no helper.
+    // Unlike the system call, umount(8) also updates its own table. With `--internal-only`, it runs no helper.
     let status = Command::new("umount").arg("--internal-only").args(flags).arg("--").arg(dir).status();
     let status = status.map_err(|error| format!("cannot run umount: {error}"))?;
     let code = ExitCode::from(status.code().and_then(|code| code.try_into().ok()).unwrap_or(EXIT_FAILED));
@@ -109,9 +109,9 @@ fn unmount(arguments: &[OsString]) -> Result<ExitCode, String> {
         Err(_) => stored_beforehand,
     };
 
-    // `EIO` has two causes, which only its delay distinguishes. The mount reports lost changes at once, and its process
-    // then ends as usual. It reports an outage only after `OPERATION_TIMEOUT`, and its process cannot end meanwhile.
-    // Without a copy, the delay is not measured, so each `EIO` counts as a loss.
+    // `EIO` has two causes, which differ only in timing. The mount reports lost changes immediately, and its process
+    // then exits as usual. It only reports an outage after `OPERATION_TIMEOUT`, and its process cannot exit in the
+    // meantime. Without a clone, the delay is not measured, so every `EIO` counts as a loss.
     let reports_loss = stored == Err(Errno::IO) && began.elapsed() < LOSS_REPORTED_WITHIN;
     let can_end = stored.is_ok() || reports_loss;
     if can_end && status.success() && !is_lazy {
@@ -119,7 +119,7 @@ fn unmount(arguments: &[OsString]) -> Result<ExitCode, String> {
     }
 
     match stored {
-        // With `NOTCONN`, the process of the mount has ended before, so there is nothing to wait for.
+        // `NOTCONN` means that the mount process had already exited, so there is nothing to wait for.
         Ok(()) | Err(Errno::NOTCONN) => Ok(code),
         Err(error) => Err(format!(
             "{} is {}, but its most recent changes may not have been saved ({error}); check the mount's log",
@@ -136,7 +136,7 @@ fn parse_arguments(arguments: &[OsString]) -> Result<(&Path, Vec<&str>), String>
     let mut rest = arguments.iter();
     while let Some(argument) = rest.next() {
         match argument.to_str() {
-            // The value is the type of the file system, which is known.
+            // The value is the file system type, which we already know.
             Some("-t") => drop(rest.next()),
             Some("-N") => {
                 return Err("-N is not supported; to unmount in another namespace, run umount under nsenter".into());
@@ -154,9 +154,9 @@ fn has_flag(flags: &[&str], long: &str, short: char) -> bool {
     flags.iter().any(|flag| if flag.starts_with("--") { *flag == long } else { flag.contains(short) })
 }
 
-/// Waits until the store has all changes of the mount with this root directory.
+/// Waits until the store has all changes from the mount with this root directory.
 ///
-/// The wait has its own timeout, so that a mount that waits for an outage does not delay a shutdown.
+/// The wait has its own timeout, so that a mount that is waiting out an outage does not delay a shutdown.
 fn sync(start: impl AsFd + Send + 'static, root: &Path) -> Result<(), Errno> {
     let root = root.to_owned();
     let (sender, result) = mpsc::channel();

@@ -1,4 +1,4 @@
-//! `yfs backup --verify`: reads a whole backup, without the store.
+//! `yfs backup --verify`: reads a whole backup, without contacting the store.
 
 use std::error::Error;
 use std::path::Path;

@@ -1,8 +1,8 @@
-//! Copies the database of another member, when this member is behind the log or has lost its own.
+//! Copies another member's database, when this member has fallen behind the log or has lost its own database.
 //!
-//! The first round copies one checkpoint. Each further round copies the rows that have changed
-//! meanwhile, so the rounds get shorter. The copy is offered to the replica only between two rounds,
-//! when it holds the state after one op (Y7). Until then, the member keeps its old state and its vote.
+//! The first round copies one checkpoint. Each further round copies the rows that have changed in the meantime, so the
+//! rounds get shorter. The copy is only offered to the replica between rounds, when it holds the state as of a single
+//! op (Y7). Until then, the member keeps its old state and its vote.
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
@@ -19,12 +19,12 @@ use crate::client::member::Member;
 use crate::client::reader::Reader;
 use crate::model::service::Marker;
 
-/// Pause between two looks at what the replica needs.
+/// Interval between checks of what the replica needs.
 const LOOK: Duration = Duration::from_millis(100);
-/// Pause after no member could be copied.
+/// Delay before retrying if no member could be copied from.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
-/// A round that takes longer is followed by another one, as long as the rounds get shorter.
+/// A round that takes longer than this is followed by another, as long as the rounds keep getting shorter.
 const SHORT_ROUND: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -78,7 +78,7 @@ impl CatchUp {
         }
     }
 
-    /// The other members. The primary is the last one, because it has the most work.
+    /// The other members, with the primary last because it is the busiest.
     fn sources(&self) -> Vec<Endpoint> {
         let Some(view) = self.handle.get().and_then(|handle| handle.status().view.clone()) else {
             return self.configured.clone();
@@ -100,8 +100,8 @@ impl CatchUp {
         copied.inspect(|()| tracing::warn!(bytes = *self.copied_bytes.lock(), "finished copying the database"))
     }
 
-    /// Copies rounds into a new database and offers it to the replica, until the replica needs no copy. Returns an
-    /// error if the copy stays unused and the source has no newer state.
+    /// Copies rounds into a new database and offers it to the replica, until the replica no longer needs a copy. Fails
+    /// if the copy goes unused and the source has no newer state.
     async fn copy_rounds(&self, reader: &Reader) -> Result<(), String> {
         let path = self.files.path(COPY);
         let problem = |error| format!("cannot write {}: {error}", path.display());
@@ -113,7 +113,7 @@ impl CatchUp {
             let began = Instant::now();
             reader.copy_to(&database, |bytes| *self.copied_bytes.lock() += bytes).await?;
 
-            // After a long round, the source is far ahead again. Another round helps only while they get shorter.
+            // After a long round, the source is far ahead again. Another round only helps if they keep getting shorter.
             let round = began.elapsed();
             if round > SHORT_ROUND {
                 let is_shorter = round < last_long_round;
@@ -136,8 +136,8 @@ impl CatchUp {
         }
     }
 
-    /// Offers a copy to the replica, and waits. Returns `true` when the replica needs no copy. Returns `false` after
-    /// withdrawing a copy that is too old. `advanced_at` is the last time at which a round brought a newer op.
+    /// Offers a copy to the replica, and waits. Returns `true` once the replica no longer needs a copy, or `false`
+    /// after withdrawing a copy that is too old. `advanced_at` is when a round last brought a newer op.
     async fn offer(&self, copy: Opened, advanced_at: Instant) -> Result<bool, String> {
         let copied = copy.marker;
         self.files.set_copy(Some(copy));
@@ -150,7 +150,7 @@ impl CatchUp {
             }
 
             if !copied.includes(wanted) {
-                // A copy that the replica has taken is its database, and must not get further rows.
+                // Once the replica has taken a copy, it is the replica's database, and we must not add more rows.
                 let is_withdrawn = self.files.set_copy(None).is_some();
                 if is_withdrawn {
                     return Ok(false);

@@ -1,4 +1,4 @@
-//! Regular work of a member on its state.
+//! Periodic maintenance of a member's state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use super::state::machine::{Head, Store};
 use crate::model::change::Command;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Intervals between two checkpoints of a member that has little to do.
+/// Number of intervals between checkpoints on a mostly idle member.
 const CHECKPOINT_INTERVALS: u64 = 5;
 
-/// Writes checkpoints, and ends readers that have gone.
+/// Writes checkpoints, and closes abandoned readers.
 pub(super) async fn tend(handle: Handle, readers: Arc<Readers>) {
     for round in 1..=u64::MAX {
         sleep(INTERVAL).await;
@@ -27,14 +27,14 @@ pub(super) async fn tend(handle: Handle, readers: Arc<Readers>) {
     }
 }
 
-/// Submits the commands that keep the state tidy, while this member is the primary.
+/// Submits housekeeping commands while this member is the primary.
 pub(super) async fn lead(handle: Handle, readers: Arc<Readers>) {
     loop {
         let head = match handle.status().is_primary {
             true => handle.visit(|store: &mut Store| store.head().clone()).await,
             false => None,
         };
-        // The view is read after the state, so it lists each member that has just registered its directory.
+        // Read the view after the state, so that it lists any member that has just registered its directory.
         let due = head.zip(handle.status().view.as_ref()).and_then(|(head, view)| due(&head, view, &readers));
         match due {
             Some(command) if submit(&handle, &command).await.is_ok() => {}
@@ -46,7 +46,7 @@ pub(super) async fn lead(handle: Handle, readers: Arc<Readers>) {
 fn due(head: &Head, view: &View, readers: &Readers) -> Option<Command> {
     let upgraded = head.upgraded.as_ref()?;
     let removed = head.copies.keys().find(|member| view.slot(MemberId(**member)).is_none());
-    // The backup has ended, has died, or was reading from an earlier primary.
+    // The backup has finished, has died, or was reading from an earlier primary.
     let ended = upgraded.pins.iter().find(|reader| !readers.has(**reader));
     let retire = removed.map(|&member| Command::Retire { member });
     retire.or(ended.copied().map(Command::Unpin)).or((!upgraded.dying.is_empty()).then_some(Command::Reap))

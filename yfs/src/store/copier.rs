@@ -1,5 +1,4 @@
-//! Keeps the extents of a member complete: copies those that it lacks, and removes those that no
-//! file refers to (Y11).
+//! Keeps a member's extents complete, by copying missing ones and removing those that no file refers to (Y11).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,22 +16,22 @@ use crate::client::copies::Copies;
 use crate::client::primary::StoreClient;
 use crate::model::change::{Command, ExtentId};
 
-/// Shortest pause between two comparisons with the state.
+/// Minimum pause between comparisons with the state.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// The pause is at least this many times as long as the comparison.
 const PAUSE_FACTOR: u32 = 30;
 
-/// The task and what it reports.
+/// The copier task, and the status that it reports.
 pub(super) struct Copier {
     handle: Handle,
     dir: Arc<ExtentDir>,
     all: Copies,
     primary: StoreClient,
-    /// Extents that the member should have and lacks. `None` before the first comparison.
+    /// Number of extents that the member should have but is missing. `None` before the first comparison.
     missing: Mutex<Option<u64>>,
-    /// The last comparison has ended early because the disk is full.
+    /// Whether the last comparison stopped early because the disk is full.
     is_full: AtomicBool,
-    /// The directory has had all extents that files referred to after this op.
+    /// The directory has had every extent that files referred to as of this op.
     complete_op: AtomicU64,
 }
 
@@ -65,10 +64,10 @@ impl Copier {
         }
     }
 
-    /// Deletes the extents that the replicas agree on, and compares the directory with the state whenever either may
-    /// have changed. It never returns.
+    /// Deletes the extents that the replicas agree are unneeded, and compares the directory with the state whenever
+    /// either may have changed. Never returns.
     pub(super) async fn run(self: Arc<Self>, mut deletions: Deletions) {
-        // The inputs of the last comparison, if it has left the directory complete.
+        // The inputs to the last comparison, if it left the directory complete.
         let mut complete_for = None;
         let mut is_witness_registered = false;
         loop {
@@ -81,7 +80,7 @@ impl Copier {
                 self.follow_members(view);
             }
 
-            // Removing comes first, because the copies may need the space.
+            // Remove extents first, because the copies may need the space.
             self.remove(deletions.take_agreed().await).await;
 
             let mut pause = INTERVAL;
@@ -102,7 +101,7 @@ impl Copier {
         }
     }
 
-    /// Sends further requests to the members of this view.
+    /// Directs future requests to this view's members.
     fn follow_members(&self, view: &View) {
         let members: Vec<Endpoint> = view.slots.iter().filter_map(|slot| slot.address.parse().ok()).collect();
         if !members.is_empty() {
@@ -120,8 +119,8 @@ impl Copier {
         self.primary.execute(&command).await.inspect_err(warn).is_ok()
     }
 
-    /// Finds the unused extents of a witness, which has no state and asks a replica. It copies none. Returns whether
-    /// all requests were answered. Extends `pause` in proportion to the work.
+    /// Finds the unused extents on a witness, which has no state and so asks a replica. It copies no extents. Returns
+    /// whether all requests were answered, and extends `pause` in proportion to the work.
     async fn compare_as_witness(
         &self,
         is_registered: &mut bool,
@@ -154,7 +153,7 @@ impl Copier {
     }
 
     /// Proposes unused extents for deletion, and copies missing ones. Returns whether the directory has all extents
-    /// that files refer to. Extends `pause` in proportion to the work.
+    /// that files refer to, and extends `pause` in proportion to the work.
     async fn compare(&self, deletions: &mut Deletions, pause: &mut Duration) -> bool {
         let look = |store: &mut Store| (store.head().clone(), store.image().clone());
         let Some((head, image)) = self.handle.visit(look).await else { return false };
@@ -189,7 +188,7 @@ impl Copier {
                 return false;
             }
 
-            // If this member lags behind, its files may refer to extents that the others have already removed.
+            // If this member is lagging, its files may refer to extents that the others have already removed.
             let Some(data) = self.all.get(*extent, 0, u32::MAX).await else { continue };
             let dir = Arc::clone(&self.dir);
             let extent = *extent;
@@ -212,12 +211,12 @@ impl Copier {
     }
 }
 
-/// Returns the extents in the directory that the state does not need, and those that the directory lacks.
+/// Returns the extents in the directory that the state does not need, and those that are missing from the directory.
 fn unused_and_missing(dir: &ExtentDir, head: &Head, image: &Image) -> (Vec<ExtentId>, Vec<ExtentId>) {
     let mut unused = dir.present();
     unused.retain(|extent| !head.needs(image, *extent));
 
-    // Extents are sorted by mount, and all mounts from a certain one on use the bucket.
+    // Extents are sorted by mount, and all mounts after a certain point use the bucket.
     let on_members = image.extents().take_while(|extent| !head.is_in_bucket(*extent));
     let missing = on_members.filter(|extent| !dir.has(*extent)).collect();
     (unused, missing)

@@ -1,7 +1,7 @@
-//! A database file with the rows of a file system, in the format of redb.
+//! A redb database file that holds a file system's rows.
 //!
-//! It has one table. Each value ends with the CRC-32C of key and value. `pages` verifies each page that
-//! redb reads, so a search never misses a row.
+//! It has a single table, in which each value ends with the CRC-32C of the key and value. `pages` verifies every page
+//! that redb reads, so a lookup never misses a row.
 
 use std::fmt::{self, Display};
 use std::fs::{self, File};
@@ -20,7 +20,7 @@ use crate::program::PROGRAM;
 pub(crate) const FILE: &str = "state.redb";
 
 const ROWS: TableDefinition<'_, &[u8], &[u8]> = TableDefinition::new("rows");
-/// Memory for pages of the file, in bytes.
+/// Size of the page cache in bytes.
 const CACHE_BYTES: usize = 256 << 20;
 
 #[derive(Clone)]
@@ -30,7 +30,7 @@ pub(crate) struct Database {
     path: PathBuf,
 }
 
-/// The rows after one transaction.
+/// A snapshot of the rows after one transaction.
 pub(crate) struct Checkpoint {
     table: ReadOnlyTable<&'static [u8], &'static [u8]>,
     /// Keeps the file open.
@@ -42,7 +42,7 @@ impl Database {
         Database::on(VerifiedFile::open(File::options().read(true).write(true).open(path)?)?, path)
     }
 
-    /// Creates an empty database. It replaces the file, which must not be in use.
+    /// Creates an empty database, replacing any existing file, which must not be in use.
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
         remove(path)?;
         daemon::files::create(path, &[], 0o600)?;
@@ -58,7 +58,7 @@ impl Database {
     pub(crate) fn write<'a>(&self, rows: impl IntoIterator<Item = (&'a Bytes, &'a Option<Bytes>)>) -> io::Result<()> {
         let write = || -> Result<(), redb::Error> {
             let mut transaction = self.file.begin_write()?;
-            // Otherwise redb reads the whole file after a crash.
+            // Otherwise, redb reads the whole file after a crash.
             transaction.set_quick_repair(true);
             let mut table = transaction.open_table(ROWS)?;
             for (key, value) in rows {
@@ -73,15 +73,15 @@ impl Database {
         write().map_err(io::Error::other)
     }
 
-    /// The rows after the last transaction.
+    /// Returns the rows as of the last transaction.
     pub(crate) fn read(&self) -> io::Result<Arc<Checkpoint>> {
         let table = self.file.begin_read().map_err(io::Error::other)?.open_table(ROWS).map_err(io::Error::other)?;
         Ok(Arc::new(Checkpoint { table, database: self.clone() }))
     }
 
-    /// Moves the complete file within its directory, durably. It replaces a file of that name.
+    /// Durably renames the complete file within its directory, replacing any file of that name.
     pub(crate) fn rename(&mut self, name: &str) -> io::Result<()> {
-        // One bit without a checksum selects the last commit or the one before it. So both must be complete.
+        // A single bit with no checksum selects either the last commit or the one before it, so both must be complete.
         self.write([])?;
         let path = self.path.with_file_name(name);
         fs::rename(&self.path, &path)?;
@@ -134,8 +134,8 @@ impl fmt::Debug for Checkpoint {
     }
 }
 
-/// Reads all rows of a file that may be damaged, and does not change it. `visit` gets `None` where rows are
-/// lost. Returns the first damage.
+/// Reads all rows from a possibly damaged file, without changing it. `visit` receives `None` where rows are lost.
+/// Returns the first damage found.
 pub(crate) fn scan(path: &Path, mut visit: impl FnMut(Option<Row>) -> io::Result<()>) -> io::Result<Option<String>> {
     let file = File::open(path)?;
     let mut damage = VerifiedFile::open(file.try_clone()?).err();
@@ -155,7 +155,7 @@ pub(crate) fn scan(path: &Path, mut visit: impl FnMut(Option<Row>) -> io::Result
     Ok(damage.map(|error| error.to_string()))
 }
 
-/// `None` if the checksum is wrong.
+/// Returns the value, or `None` if its checksum is wrong.
 fn value_of(key: &[u8], stored: &[u8]) -> Option<Bytes> {
     let (value, found) = stored.split_last_chunk()?;
     (*found == checksum(key, value)).then(|| Bytes::copy_from_slice(value))
@@ -178,7 +178,7 @@ pub(super) fn unreadable(path: &Path, problem: impl Display) -> String {
     )
 }
 
-/// Ends the process like a crash, because its database has failed (Y10).
+/// Terminates the process as if it had crashed, because its database has failed (Y10).
 pub(super) fn stop(line: &str) -> ! {
     if cfg!(test) {
         panic!("{line}");

@@ -1,7 +1,7 @@
-//! The database of a member, and the thread that writes its checkpoints.
+//! A member's database, and the thread that writes its checkpoints.
 //!
-//! The first checkpoint and a copy from another member are written under other names. They get the
-//! name of the database when they are complete and durable (Y7).
+//! The first checkpoint, and any copy from another member, are written under temporary names, and renamed into place
+//! once they are complete and durable (Y7).
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,23 +21,22 @@ use super::state::keys;
 use super::state::rows::{Base, Changes, Order};
 use crate::model::service::Marker;
 
-/// Name of the database during its first checkpoint, and while it is compacted.
+/// The database's name during its first checkpoint, and while it is being compacted.
 const FIRST: &str = "state.first";
 /// Name of a copy of another member's database.
 pub(super) const COPY: &str = "state.copy";
 
-/// Pause between two looks for a copy.
+/// Interval between checks for a copy.
 const COPY_PAUSE: Duration = Duration::from_millis(50);
-/// Time without a checkpoint after which the file gives free space back.
+/// How long after the last checkpoint the file releases its free space.
 const IDLE: Duration = Duration::from_secs(2);
-/// Empty transactions for that. redb frees pages one transaction later, and shrinks the file in steps.
+/// Number of empty transactions needed for that. redb frees pages one transaction later, and shrinks the file in steps.
 const TRIMS: u32 = 12;
-/// A file that is mostly free is rewritten if its objects take at most this many bytes. Checkpoints wait
-/// meanwhile.
+/// A mostly empty file is rewritten if its objects take up at most this many bytes. Checkpoints wait in the meantime.
 const COMPACTED_MAX_BYTES: u64 = 64 << 20;
-/// Free space in bytes that is not worth this.
+/// Amount of free space, in bytes, that is not worth a rewrite.
 const SLACK_BYTES: u64 = 4 << 20;
-/// Most changed keys that are kept for a member that copies the database. They take about 250 MiB.
+/// Maximum number of changed keys to track for a member that is copying the database. They take up about 250 MiB.
 const FOLLOWED_KEYS_MAX: usize = 4_000_000;
 
 /// The files of a member's database.
@@ -51,17 +50,17 @@ pub(super) struct Files {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// The file is opened at its first use, when `rsm` has locked the directory.
+    /// The file is opened on first use, once `rsm` has locked the directory.
     is_loaded: bool,
     own: Option<Opened>,
     /// The marker for which the member needs a copy.
     wanted: Option<Marker>,
     followers: Vec<Weak<Follower>>,
-    /// Start of the checkpoint that is being written.
+    /// When the checkpoint that is being written was started.
     writing_since: Option<Instant>,
 }
 
-/// A database with its last checkpoint.
+/// A database and its latest checkpoint.
 #[derive(Clone, Debug)]
 pub(super) struct Opened {
     database: Database,
@@ -69,8 +68,8 @@ pub(super) struct Opened {
     pub(super) marker: Marker,
 }
 
-/// The last checkpoint, and the keys that have changed since a reader last looked. `None` if the reader
-/// cannot follow any more.
+/// The latest checkpoint, and the keys that have changed since a reader last looked, or `None` if the reader can no
+/// longer follow.
 pub(super) type Follower = Mutex<Option<(Arc<Checkpoint>, BTreeSet<Bytes>)>>;
 
 impl Opened {
@@ -90,12 +89,12 @@ impl Files {
         self.dir.join(name)
     }
 
-    /// Space that the database takes on the disk.
+    /// Disk space used by the database.
     pub(super) fn size_bytes(&self) -> u64 {
         fs::metadata(self.path(FILE)).map_or(0, |found| found.blocks() * 512)
     }
 
-    /// Time for which the present checkpoint has been running.
+    /// How long the current checkpoint has been running.
     pub(super) fn writing_for(&self) -> Duration {
         self.inner.lock().writing_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
@@ -110,12 +109,12 @@ impl Files {
         self.inner.lock().wanted = None;
     }
 
-    /// Offers a complete copy to the replica, or withdraws it. Returns the one that was not used.
+    /// Offers a complete copy to the replica, or withdraws it. Returns the previous copy if it was not used.
     pub(super) fn set_copy(&self, copy: Option<Opened>) -> Option<Opened> {
         std::mem::replace(&mut self.copy.lock(), copy)
     }
 
-    /// Returns the last checkpoint if it includes the marker, and notes the changes of later ones.
+    /// Returns the latest checkpoint if it includes the marker, and tracks the changes made by later ones.
     pub(super) fn follow(&self, marker: Marker) -> Option<(Arc<Checkpoint>, Arc<Follower>)> {
         let mut inner = self.loaded();
         let checkpoint = Arc::clone(&inner.own.as_ref().filter(|own| own.marker.includes(marker))?.checkpoint);
@@ -137,7 +136,7 @@ impl Files {
         inner
     }
 
-    /// Makes a complete database the member's own.
+    /// Installs a complete database as the member's own.
     fn install(&self, mut new: Opened) -> io::Result<Arc<Checkpoint>> {
         let own = self.loaded().own.as_ref().map(|own| own.marker.id);
         if let Some(id) = own.filter(|id| *id != new.marker.id) {
@@ -188,7 +187,7 @@ impl Files {
         Ok(checkpoint)
     }
 
-    /// Writes checkpoints until the replica has ended.
+    /// Writes checkpoints until the replica has stopped.
     fn write_all(&self, jobs: &Receiver<(Changes, bool)>, done: &Sender<Arc<Checkpoint>>) -> io::Result<()> {
         let mut is_trimmed = true;
         loop {
@@ -206,7 +205,7 @@ impl Files {
         }
     }
 
-    /// Gives the free end of the file back to the file system.
+    /// Returns the free space at the end of the file to the file system.
     fn trim(&self) -> io::Result<()> {
         let Some(database) = self.inner.lock().own.as_ref().map(|own| own.database.clone()) else { return Ok(()) };
         for round in 0..TRIMS {
@@ -219,15 +218,15 @@ impl Files {
         self.compact()
     }
 
-    /// Rewrites a small database whose file is mostly free. Trimming does not shrink such a file if one of the few
-    /// pages in use is at its end. If the new file cannot be written, the old one stays in use.
+    /// Rewrites a small database whose file is mostly empty. Trimming cannot shrink such a file if one of the few pages
+    /// in use is at its end. If the new file cannot be written, the old one stays in use.
     fn compact(&self) -> io::Result<()> {
-        // This lock keeps `fetch` from installing a newer database from another member meanwhile. The older rows below
-        // would replace it (rule Y8 in `state/checkpoints.rs`).
+        // This lock keeps `fetch` from installing a newer database from another member in the meantime, which the older
+        // rows below would then replace (rule Y8 in `state/checkpoints.rs`).
         let _copy = self.copy.lock();
         let own = {
             let inner = self.inner.lock();
-            // A new file would interrupt each member that is copying this database.
+            // A new file would interrupt any member that is copying this database.
             let is_being_copied = inner.followers.iter().any(|follower| follower.strong_count() > 0);
             if is_being_copied {
                 return Ok(());
@@ -236,14 +235,14 @@ impl Files {
         };
         let Some(own) = own else { return Ok(()) };
 
-        // `bytes` is the size of the live data. The file counts as mostly free if that fills at most a quarter of it,
-        // apart from the slack.
+        // `bytes` is the size of the live data. The file counts as mostly empty if that fills at most a quarter of it,
+        // not counting the slack.
         let bytes = Saved::read(&*own.checkpoint).map_err(io::Error::other)?.totals.object_bytes;
         if bytes > COMPACTED_MAX_BYTES || self.size_bytes() < 4 * bytes + SLACK_BYTES {
             return Ok(());
         }
 
-        // This range has all rows. They are written as changes, in which `None` would delete a row.
+        // This range covers all rows. They are written as changes, in which `None` would delete a row.
         let rows = own.checkpoint.range(&keys::HEAD, &keys::END, Order::Ascending);
         let rows: Vec<_> = rows.map(|(key, value)| (key, Some(value))).collect();
         let write = || {
@@ -261,7 +260,7 @@ impl Files {
     }
 }
 
-/// The database as the state machine uses it.
+/// The state machine's interface to the database.
 #[derive(Debug)]
 pub(super) struct MemberDisk {
     files: Arc<Files>,
@@ -278,7 +277,7 @@ impl MemberDisk {
         let writer = Arc::clone(&files);
         std::thread::Builder::new().name("checkpoints".into()).spawn(move || {
             let write = std::panic::AssertUnwindSafe(|| writer.write_all(&waiting, &finished));
-            // redb can panic in a damaged file.
+            // redb can panic on a damaged file.
             let written =
                 std::panic::catch_unwind(write).unwrap_or_else(|_| Err(io::Error::other("the file may be damaged")));
             if let Err(error) = written {
@@ -362,7 +361,7 @@ mod tests {
         let rows = |value: Option<Bytes>| -> Changes {
             (0..400_u16).map(|key| (keys::encode(&(1_u8, key)), value.clone())).collect()
         };
-        // The writer thread must not compact while this thread writes.
+        // The writer thread must not compact while this thread is writing.
         let idle = files.copy.lock();
         files.write(&rows(Some(vec![1; 16 << 10].into())), false).expect("written");
         assert!(files.size_bytes() > SLACK_BYTES);

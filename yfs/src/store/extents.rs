@@ -1,15 +1,15 @@
-//! Extents on the disk of a member: data of large files, each in a file that is written once.
+//! Extents on a member's disk. They hold large files' data, each in a file that is written once.
 //!
 //! ```text
 //! blocks of 16 KiB | CRC-32C of each block, 4 bytes each | label
 //! label: mount, 8 bytes | number, 8 bytes | CRC-32C of both, 4 bytes
 //! ```
 //!
-//! An extent is durable before the member confirms it. A block with a wrong checksum counts as
-//! missing, and is read from another member. So is a file with the intact label of another extent.
+//! An extent is durable before the member confirms it. A block with a wrong checksum counts as missing, and is read
+//! from another member, as is a file that has another extent's intact label.
 //!
-//! Versions before 0.1.3 write no label. They ignore it, because it is shorter than a block. A file
-//! without an intact label is accepted, so that one flipped bit costs at most one block.
+//! Versions before 0.1.3 do not write a label, and ignore it because it is shorter than a block. A file without an
+//! intact label is accepted, so that one flipped bit costs at most one block.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -24,32 +24,32 @@ use parking_lot::Mutex;
 use crate::model::change::{CopyId, ExtentId, MountId};
 use crate::model::limits::{BLOCK_BYTES, DISK_RESERVE_BYTES, EXTENT_MAX_BLOCKS};
 
-/// Name of the directory in that of a member.
+/// Name of the extent directory within a member's data directory.
 pub(crate) const DIRECTORY: &str = "extents";
 
 const CHECKSUM_BYTES: usize = 4;
 const LABEL_BYTES: usize = 16 + CHECKSUM_BYTES;
-/// File with the id of the directory.
+/// The file that holds the directory's id.
 const ID: &str = "id";
 /// How much of that file is read, in bytes. An id has at most 39 digits.
 const ID_MAX_BYTES: u64 = 64;
-/// Extents that are being written have this ending.
+/// File extension for extents that are still being written.
 const UNFINISHED: &str = "new";
 
-/// Free space below which no extent is stored, in bytes. Mounts stop writing long before, unless only a
-/// minority of the members is full.
+/// No extents are stored if there are fewer than this many bytes free. Mounts stop writing long before that, unless
+/// only a minority of the members is full.
 const FREE_MIN_BYTES: u64 = DISK_RESERVE_BYTES / 2;
 
-/// The readable blocks of an extent, by their number.
+/// An extent's readable blocks, keyed by index.
 pub(crate) type Blocks = BTreeMap<u32, Bytes>;
 
-/// A directory with extents.
+/// An extent directory.
 #[derive(Debug)]
 pub(crate) struct ExtentDir {
     dir: PathBuf,
     id: CopyId,
     present: Mutex<BTreeSet<ExtentId>>,
-    /// Number of extents that were found damaged or missing.
+    /// Number of extents that were found to be damaged or missing.
     losses: AtomicU64,
 }
 
@@ -63,7 +63,7 @@ impl ExtentDir {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
         };
-        // A damaged id is replaced. The member then registers the directory again.
+        // A damaged id is replaced, after which the member registers the directory again.
         let id: CopyId = stored.unwrap_or_else(rand::random);
         if stored.is_none() {
             write_durably(dir, ID, &[id.to_string().as_bytes()])?;
@@ -84,7 +84,7 @@ impl ExtentDir {
         self.id
     }
 
-    /// The extents that are here, in order.
+    /// The extents in this directory, in order.
     pub(crate) fn present(&self) -> Vec<ExtentId> {
         self.present.lock().iter().copied().collect()
     }
@@ -98,7 +98,7 @@ impl ExtentDir {
         rustix::fs::statvfs(&self.dir).map_or(0, |found| found.f_bavail * found.f_frsize)
     }
 
-    /// Returns an error if further extents would take the space that the member needs for its snapshots.
+    /// Fails if storing more extents would use up the space that the member needs for its snapshots.
     pub(crate) fn check_room(&self) -> io::Result<()> {
         let problem = || {
             format!(
@@ -114,7 +114,7 @@ impl ExtentDir {
         }
     }
 
-    /// Stores an extent durably. It replaces a file of that name that has other contents.
+    /// Stores an extent durably, replacing any file with the same name but different contents.
     pub(crate) fn put(&self, extent: ExtentId, data: &[u8]) -> io::Result<()> {
         if !self.has(extent) || !read(&self.dir, extent, 0, u32::MAX).is_ok_and(|stored| stored == data) {
             self.write(extent, data, |_| true)?;
@@ -122,7 +122,7 @@ impl ExtentDir {
         Ok(())
     }
 
-    /// Stores the blocks that are left of an extent. Each missing one gets a wrong checksum, so it stays unreadable.
+    /// Stores an extent's remaining blocks. Each missing one gets a wrong checksum, so that it stays unreadable.
     pub(crate) fn put_blocks(&self, extent: ExtentId, blocks: &Blocks) -> io::Result<()> {
         let Some((last, _)) = blocks.last_key_value() else { return Ok(()) };
         let all = (0..=*last).map(|number| blocks.get(&number).map_or(&[0; BLOCK_BYTES][..], |block| &block[..]));
@@ -138,14 +138,14 @@ impl ExtentDir {
         Ok(())
     }
 
-    /// Reads blocks of an extent, at most up to its end. `None` if it is not here or damaged.
+    /// Reads blocks from an extent, stopping at its end. Returns `None` if it is missing or damaged.
     pub(crate) fn get(&self, extent: ExtentId, first: u32, count: u32) -> Option<Bytes> {
         let was_present = self.has(extent);
         let error = match read(&self.dir, extent, first, count) {
             Ok(data) => return Some(data),
             Err(error) => error,
         };
-        // The file stays until a copy replaces it, because its other blocks may be needed.
+        // Keep the file until a copy replaces it, because its other blocks may be needed.
         if was_present && self.present.lock().remove(&extent) {
             tracing::error!(
                 %extent,
@@ -157,7 +157,7 @@ impl ExtentDir {
         None
     }
 
-    /// Reads a whole extent, and returns whether it is here without damage.
+    /// Reads a whole extent, and returns whether it is present and intact.
     pub(crate) fn verify(&self, extent: ExtentId) -> bool {
         self.get(extent, 0, u32::MAX).is_some()
     }
@@ -172,7 +172,7 @@ impl ExtentDir {
     }
 }
 
-/// Reads and verifies blocks of an extent in a directory, at most up to its end.
+/// Reads and verifies blocks from an extent in a directory, stopping at its end.
 pub(crate) fn read(dir: &Path, extent: ExtentId, first: u32, count: u32) -> io::Result<Bytes> {
     let file = File::open(dir.join(name(extent)))?;
     let first = first as usize;
@@ -211,19 +211,19 @@ pub(crate) fn read_blocks(dir: &Path, extent: ExtentId) -> Blocks {
     }
 }
 
-/// The blocks of a whole extent.
+/// Splits a whole extent into blocks.
 pub(crate) fn split(data: &Bytes) -> Blocks {
     let (blocks, _) = data.as_chunks::<BLOCK_BYTES>();
     (0..).zip(blocks.iter().map(|block| data.slice_ref(block))).collect()
 }
 
-/// The end of the file of an extent, which shows whose data the file has.
+/// The trailer of an extent's file, which identifies the extent.
 fn label(extent: ExtentId) -> Vec<u8> {
     let id = [extent.mount.0, extent.number].map(u64::to_le_bytes).concat();
     [&id[..], &crc32c::crc32c(&id).to_le_bytes()].concat()
 }
 
-/// Name of the file of an extent.
+/// An extent's file name.
 pub(crate) fn name(extent: ExtentId) -> String {
     extent.to_string()
 }
@@ -233,7 +233,7 @@ fn parse(name: &str) -> Option<ExtentId> {
     Some(ExtentId { mount: MountId(mount.parse().ok()?), number: number.parse().ok()? })
 }
 
-/// Writes a file that exists completely or not at all after a crash.
+/// Writes a file atomically, so that after a crash it exists either completely or not at all.
 fn write_durably(dir: &Path, name: &str, parts: &[&[u8]]) -> io::Result<()> {
     // Two requests may write the same extent at the same time.
     let unfinished = dir.join(format!("{name}.{}.{UNFINISHED}", rand::random::<u64>()));

@@ -1,4 +1,4 @@
-//! Flips random bits in the files of a member and of a backup. A read gives the right bytes or an error.
+//! Flips random bits in a member's files and in a backup. Every read must return either the right bytes or an error.
 //!
 //! `YFS_FLIPS=N` sets the number of flips in each test.
 
@@ -31,17 +31,18 @@ fn seeds() -> std::ops::Range<u64> {
     0..count.unwrap_or_else(|_| test_size::short_or_long(40, 1000))
 }
 
-/// The file of a database, with its rows.
+/// A database file and its rows.
 struct Sample {
     bytes: Vec<u8>,
     rows: BTreeMap<Bytes, Bytes>,
-    /// Offset and number of used bytes of each page with rows or children.
+    /// The offset and used length of each page that holds rows or children.
     leaves: Vec<(usize, usize)>,
     inner: Vec<(usize, usize)>,
 }
 
 impl Sample {
-    /// Three levels of pages, and free pages with old values. `is_closed` is false for the file after a crash.
+    /// Builds three levels of pages, plus free pages with old values. If `is_closed` is false, the file is left as
+    /// after a crash.
     fn new(dir: &Path, is_closed: bool) -> Self {
         let mut database = Database::create(&dir.join("new")).expect("created");
         let mut rows = BTreeMap::new();
@@ -73,7 +74,7 @@ impl Sample {
         Sample { bytes: fs::read(path).expect("read"), rows, leaves, inner }
     }
 
-    /// A bit of the header, an inner page, a leaf, or any page that was ever written.
+    /// Picks a bit in the header, an inner page, a leaf, or any page that was ever written.
     fn bit(&self, seed: u64) -> usize {
         let random = &mut Pcg64::seed_from_u64(seed);
         let written = self.bytes.chunks(PAGE_BYTES).enumerate().filter(|(_, page)| page[0] != 0);
@@ -92,7 +93,7 @@ impl Sample {
     }
 }
 
-/// `None` if the member would stop. Any other panic is passed on.
+/// Returns `None` if the member would stop. Any other panic is propagated.
 fn unless_stopped<T>(read: impl FnOnce() -> T) -> Option<T> {
     let is_stop = |line: &String| line.starts_with("cannot read the database ");
     match catch_unwind(AssertUnwindSafe(read)) {
@@ -101,7 +102,7 @@ fn unless_stopped<T>(read: impl FnOnce() -> T) -> Option<T> {
     }
 }
 
-/// Reads and changes the database, and compares each answer. `None` at the first error.
+/// Reads and modifies the database, checking every result. Returns `None` on the first error.
 fn use_database(path: &Path, mut rows: BTreeMap<Bytes, Bytes>, seed: u64) -> Option<()> {
     let database = Database::open(path).ok()?;
     let some: Vec<Bytes> = rows.keys().skip(seed as usize % 7).step_by(7).cloned().collect();
@@ -168,7 +169,7 @@ fn the_database_of_a_backup_loses_no_row_to_a_flipped_bit() {
         };
         let damage = database::scan(&path, note).expect("read");
         assert!(rows.into_iter().eq(sample.rows.clone()), "seed {seed}");
-        // A restore uses the file as it is if the scan reports nothing and it opens.
+        // A restore uses the file as is if it opens and the scan reports nothing.
         if damage.is_none() && Database::open(&path).is_ok() {
             assert!(use_database(&path, sample.rows.clone(), seed).is_some(), "seed {seed}");
         }
@@ -197,7 +198,7 @@ fn an_extent_with_a_flipped_bit_loses_at_most_one_block() {
     }
 }
 
-/// Directories 1 to 4, each in the one before it, and files in them with one plain and one patched block.
+/// Builds nested directories 1 to 4, containing files that each have one plain and one patched block.
 fn tree() -> Image {
     let mut image = Image::default();
     for number in (1..=4).chain(10..130_u64) {
@@ -228,13 +229,13 @@ fn a_lost_page_of_a_backup_costs_only_its_files_and_each_is_named() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join(FILE);
     let original = tree();
-    // `freeze` returns the rows that are not written yet, which here are all rows.
+    // `freeze` returns the rows that have not been written yet, which here is all of them.
     Database::create(&path).and_then(|file| file.write(&original.clone().rows.freeze())).expect("written");
-    // Only the bytes and pages of the sample are used, so it needs no expected rows.
+    // Only the sample's bytes and pages are used, so it needs no expected rows.
     let sample = Sample::of(&path, BTreeMap::new());
     let mut all_lines = String::new();
-    // Each round zeroes one leaf and salvages the other rows. The first leaf is skipped, because it has the database's
-    // list of tables instead of rows.
+    // Each round zeroes one leaf and salvages the other rows. Skip the first leaf, because it holds the database's list
+    // of tables instead of rows.
     for (offset, _) in &sample.leaves[1..] {
         let mut bytes = sample.bytes.clone();
         let mut salvage = Salvage::default();
@@ -249,17 +250,16 @@ fn a_lost_page_of_a_backup_costs_only_its_files_and_each_is_named() {
         // `image` is the salvaged file system, which must be consistent. `lines` has one message for each loss.
         let (head, image, lines) = salvage.finish();
         let mut checker = Checker::default();
-        // `tree` writes no head, the row with the global state. So the salvage must infer this flag from the patched
+        // `tree` writes no head (the row with the global state), so the salvage must infer this flag from the patched
         // blocks, which have a small write on top of an extent.
         assert!(head.has_patches);
         image.rows.range(keys::HEAD, keys::END, Order::Ascending).for_each(|(key, value)| checker.add(&key, &value));
         assert_eq!(checker.finish(), [""; 0], "{lines:?}");
-        // The files of `tree` are the inodes 10 to 129. Each is three blocks long, and has an extent with its own
-        // number.
+        // The files in `tree` are inodes 10 to 129. Each is three blocks long, and has an extent with the same number.
         let (kept, lost): (Vec<_>, Vec<_>) = (10..130).map(Ino).partition(|ino| image.inode(*ino).is_some());
         assert!(kept.iter().all(|ino| image.blocks(*ino, 0, 3) == original.blocks(*ino, 0, 3)));
         assert!(image.extents().map(|extent| Ino(extent.number)).eq(kept));
-        // A file's name is its inode number, padded with zeros. One page must cost only a few of the 120 files.
+        // A file's name is its zero-padded inode number. Losing one page must only cost a few of the 120 files.
         let is_named = |ino: &Ino| lines.iter().any(|line| line.contains(&format!("0{ino}: not restored")));
         assert!(lost.len() < 10 && lost.iter().all(is_named), "{lost:?}: {lines:?}");
         all_lines += &lines.concat();

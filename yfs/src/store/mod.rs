@@ -1,5 +1,4 @@
-//! The members of the store: their state machine, their connections, their database, and large files on
-//! their disks.
+//! The store's members: their state machine, their connections, their database, and the large files on their disks.
 
 mod catch_up;
 mod chores;

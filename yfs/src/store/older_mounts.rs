@@ -1,4 +1,4 @@
-//! Answers for mounts that do not know patches. The primary reads the patched blocks for them.
+//! Serves mounts that do not support patches, by having the primary read the patched blocks for them.
 
 use bytes::Bytes;
 use futures::future::try_join_all;
@@ -14,10 +14,10 @@ pub(super) struct OlderMounts {
 }
 
 impl OlderMounts {
-    /// Replaces each patched block by its bytes.
+    /// Replaces each patched block with its contents.
     pub(super) async fn apply_patches(&self, answers: &mut [StoreAnswer]) -> Result<(), Refusal> {
         if self.try_to_apply(answers).await.is_none() {
-            // This finds the bucket and the present members.
+            // This discovers the bucket and the current members.
             drop(self.copies.refresh().await);
             drop(self.copies.use_bucket(self.credentials.as_ref()).inspect_err(|line| tracing::warn!("{line}")));
             self.try_to_apply(answers).await.ok_or(Refusal::Unavailable)?;

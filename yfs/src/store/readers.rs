@@ -1,4 +1,4 @@
-//! Hands out the rows of the file system in pages, for checks, backups and other members.
+//! Serves the file system's rows in pages, for checks, backups and other members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,13 +12,13 @@ use super::state::keys;
 use super::state::rows::{Order, Rows};
 use crate::model::service::{Page, ReaderId};
 
-/// Size of a page in bytes, without its last row.
+/// Page size in bytes, not counting the last row.
 const PAGE_BYTES: usize = 1 << 20;
-/// Size of a row on the wire beside its key and value, in bytes.
+/// Per-row overhead on the wire, in bytes.
 const ROW_BYTES: usize = 8;
-/// A reader ends after this time without a request. The database reuses no space while one exists.
+/// A reader is closed after this long without a request. The database cannot reuse any space while one is open.
 pub(super) const READER_IDLE_MAX: Duration = Duration::from_secs(60);
-/// Most readers at a time.
+/// Maximum number of concurrent readers.
 const READERS_MAX: usize = 16;
 
 #[derive(Debug, Default)]
@@ -34,7 +34,7 @@ struct Reader {
     follower: Option<Arc<Follower>>,
 }
 
-/// The rest of a round.
+/// What is left to read in a round.
 #[derive(Debug)]
 enum Left {
     From(Bytes),
@@ -43,8 +43,8 @@ enum Left {
 }
 
 impl Readers {
-    /// Adds a reader of these rows. With a follower, later rounds return the changes. Returns `None` if
-    /// there are too many readers.
+    /// Opens a reader for these rows. With a follower, later rounds return the changes. Returns `None` if there are too
+    /// many readers.
     pub(super) fn begin(&self, rows: Rows, follower: Option<Arc<Follower>>) -> Option<ReaderId> {
         let id = rand::random();
         let reader = Reader { rows, left: Left::From(keys::HEAD), follower };
@@ -52,7 +52,7 @@ impl Readers {
         (all.len() < READERS_MAX).then(|| all.insert(id, (Arc::new(Mutex::new(reader)), Instant::now()))).map(|_| id)
     }
 
-    /// Reads from the disk. Returns `None` if the reader has ended.
+    /// Reads the next page from disk. Returns `None` if the reader has been closed.
     pub(super) fn next_page(&self, id: ReaderId) -> Option<Page> {
         let reader = self.0.lock().get_mut(&id).map(|(reader, used_at)| {
             *used_at = Instant::now();
@@ -61,7 +61,7 @@ impl Readers {
         reader.lock().next_page()
     }
 
-    /// Replaces the rows of a reader that has not read yet.
+    /// Replaces the rows of a reader that has not started reading yet.
     pub(super) fn set_rows(&self, id: ReaderId, rows: Rows) {
         self.0.lock().get(&id).inspect(|(reader, _)| reader.lock().rows = rows);
     }

@@ -1,6 +1,6 @@
-//! Reads all data of a member slowly, so that damage is found while the other members have good copies.
+//! Slowly reads all of a member's data, so that damage is found while the other members still have good copies.
 //!
-//! The copier replaces a damaged extent. A damaged page of the database stops the member (Y10).
+//! The copier replaces damaged extents, while a damaged database page stops the member (Y10).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,14 +14,14 @@ use super::state::keys;
 use super::state::machine::Store;
 use super::state::rows::Order;
 
-/// Time between the start of the member and the first pass.
+/// Delay between the member's startup and the first pass.
 const START_PAUSE: Duration = Duration::from_secs(5);
-/// Shortest time between the starts of two passes.
+/// Minimum interval between the starts of two passes.
 const PASS_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// Pause after one extent, or after rows of about the same size. So a pass reads at most 10 MiB/s.
+/// Pause after each extent, or a similar amount of rows, which limits a pass to 10 MiB/s.
 const STEP_PAUSE: Duration = Duration::from_millis(100);
 const STEP_BYTES: usize = 1 << 20;
-/// Cost of a row beside its value, in bytes.
+/// Per-row cost on top of its value, in bytes.
 const ROW_BYTES: usize = 200;
 
 pub(super) async fn run(handle: Handle, dir: Arc<ExtentDir>) {

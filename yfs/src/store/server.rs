@@ -1,4 +1,4 @@
-//! A member of the store, and the requests of mounts to it.
+//! A store member, and how it handles requests from mounts.
 
 use std::io;
 use std::sync::Arc;
@@ -41,16 +41,16 @@ use crate::model::service::{
 };
 use crate::program::PROGRAM;
 
-/// Commits wait while a checkpoint has been running for longer, so that the recent changes stay small.
+/// Commits wait while a checkpoint has been running for longer than this, so that the recent changes stay small.
 const CHECKPOINT_SLOW: Duration = Duration::from_secs(2);
-/// Longest wait of a request for a checkpoint or for other members. Mounts wait for three seconds.
+/// How long a request may wait for a checkpoint or for other members. Mounts time out after three seconds.
 const WAIT_MAX: Duration = Duration::from_millis(1500);
-/// Time for which a new store waits for a member that is not connected. It then starts without a database.
+/// How long a new store waits for a member that is not connected, before starting without a database.
 const CONNECT_MAX: Duration = Duration::from_secs(20);
-/// Pause between two looks during such a wait.
+/// Polling interval for these waits.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// Starts a member of the store.
+/// Starts a store member.
 pub(crate) async fn start(
     settings: MemberSettings,
     credentials: Option<Credentials>,
@@ -96,7 +96,7 @@ rsm_service::families! {
     DISK: Gauge "disk_used_bytes" "Size of the data in large files, plus everything else if the store uses a database.";
 }
 
-/// The metrics of the store.
+/// The store's metrics.
 struct StoreFamilies;
 
 impl Families for StoreFamilies {
@@ -111,7 +111,7 @@ impl Families for StoreFamilies {
     }
 }
 
-/// Serves the connections of mounts.
+/// Serves connections from mounts.
 struct Mounts {
     service: Service,
     connections: Arc<ConnectionCounters>,
@@ -133,7 +133,7 @@ impl Clients for Mounts {
     }
 }
 
-/// The handler of one request.
+/// The handler for one request.
 #[derive(Clone)]
 struct Service {
     handle: Handle,
@@ -143,7 +143,7 @@ struct Service {
     catch_up: Arc<CatchUp>,
     readers: Arc<Readers>,
     older: Arc<OlderMounts>,
-    /// The store is known to have had a mount.
+    /// Whether the store is known to have had a mount.
     was_used: Arc<AtomicBool>,
 }
 
@@ -151,7 +151,7 @@ impl StoreService for Service {
     /// Validates a client's commands, and submits them to the replicated log. Returns one result for each. If one
     /// command is unknown or not enabled, all are denied.
     async fn execute(self, _: Context, commands: Vec<Bytes>) -> Result<Vec<Result<Done, Denial>>, Refusal> {
-        // `rsm` would answer a large command as if it were busy, and the mount would repeat it for ever.
+        // `rsm` would reject an oversized command as if it were busy, and the mount would retry it forever.
         if commands.len() > COMMANDS_MAX || commands.iter().any(|command| command.len() > COMMAND_MAX_BYTES) {
             return Err(Refusal::TooLarge);
         }
@@ -164,7 +164,7 @@ impl StoreService for Service {
         }
 
         self.upgrade_if_new().await?;
-        // Before the upgrade, a member may have an older version, which would stop at the commands of a replay.
+        // Before the upgrade, a member may be running an older version, which would stop at a replay command.
         if needs_replays && !self.has_replays().await? {
             return Ok(vec![
                 Err(Denial::Impossible("the store uses an older format; run 'yfs upgrade' first".into()));
@@ -172,7 +172,7 @@ impl StoreService for Service {
             ]);
         }
 
-        // Changes collect in memory until the next checkpoint, so a slow checkpoint slows the mounts down.
+        // Changes accumulate in memory until the next checkpoint, so throttle the mounts if a checkpoint is slow.
         let began = Instant::now();
         while self.files.writing_for() > CHECKPOINT_SLOW && began.elapsed() < WAIT_MAX {
             sleep(LOOK).await;
@@ -181,21 +181,21 @@ impl StoreService for Service {
         self.handle.submit_all(commands).await.into_iter().map(done).collect()
     }
 
-    /// Answers the questions of a mount, from a state that includes all changes before the request.
+    /// Answers a mount's queries, from a state that includes all changes made before the request.
     async fn fetch(self, _: Context, fetch: Fetch) -> Result<Vec<StoreAnswer>, Refusal> {
         if fetch.asks.len() > 2 * ASKS_MAX || fetch.locks.len() > ASKS_MAX {
             return Err(Refusal::TooLarge);
         }
 
-        // After the claim, the store refuses changes under older locks of these inodes (Y2).
+        // After the claim, the store rejects changes made under older locks on these inodes (Y2).
         let claim = Command::Claim { mount: fetch.mount, locks: fetch.locks };
         let (head, image) = self.look_after(&claim, |store| (store.head().clone(), store.image().clone())).await?;
         let needs_plain_blocks = fetch.asks.iter().any(|ask| matches!(ask, Ask::Blocks { .. }));
-        // The answers may need the disk, and this thread serves all connections.
+        // The answers may need disk I/O, which must not block this thread, since it serves all connections.
         let answers = spawn_blocking(move || answers::answer(&head, &image, fetch.asks)).await;
         let mut answers = answers.map_err(|_| Refusal::Unavailable)?.ok_or(Refusal::TooLarge)?;
 
-        // A mount that knows patches sends `Ask::PatchedBlocks`. For other mounts, this member applies the patches.
+        // A mount that supports patches sends `Ask::PatchedBlocks`. For other mounts, this member applies the patches.
         if needs_plain_blocks {
             self.older.apply_patches(&mut answers).await?;
         }
@@ -264,7 +264,7 @@ impl StoreService for Service {
     }
 
     async fn allow_bootstrap(self, _: Context) -> Result<(), String> {
-        // A member that is too busy gets the request again.
+        // If the member is too busy, the request will be sent again.
         if self.handle.visit(|store: &mut Store| store.bootstrap.consent()).await.unwrap_or(Ok(false))? {
             tracing::warn!("an operator ran 'yfs init', so this member is now allowed to create a new store");
         }
@@ -282,7 +282,7 @@ impl StoreService for Service {
             MemberChange::Replace(member, address) => format!("replaced member {member}, which is now at {address}"),
         };
         let change = match change {
-            // A repeated replacement would declare the new store lost.
+            // Repeating a replacement would declare the new store lost.
             MemberChange::Add(member, address) | MemberChange::Replace(member, address)
                 if view.slot(MemberId(member)).is_some_and(|slot| slot.address == address) =>
             {
@@ -313,7 +313,7 @@ impl StoreService for Service {
     }
 
     async fn read_state(self, _: Context, pins: bool) -> Result<ReaderId, Refusal> {
-        // The reader comes first, because the primary removes pins without one.
+        // Open the reader first, because the primary removes any pin that has no reader.
         let reader = self.readers.begin(Rows::default(), None).ok_or(Refusal::Unavailable)?;
         let command = if pins { Command::Pin(reader) } else { Command::NOTHING };
         let rows = self.look_after(&command, |store| store.all_rows()).await;
@@ -337,7 +337,7 @@ impl StoreService for Service {
     async fn unneeded(self, _: Context, extents: Vec<ExtentId>) -> Result<Vec<ExtentId>, Refusal> {
         let status = self.handle.status();
         let own = status.view.as_ref().and_then(|view| view.slot(self.handle.member()));
-        // A member without a recent state refuses with the address of the primary.
+        // A member without a recent state rejects the request, and returns the primary's address.
         if !status.serving || own.is_none_or(|slot| slot.kind == Kind::Witness) {
             submit(&self.handle, &Command::NOTHING).await?;
         }
@@ -351,8 +351,8 @@ impl StoreService for Service {
 }
 
 impl Service {
-    /// Executes a command and looks at the state after it. Only the present primary can execute a
-    /// command, so the state includes everything that was executed before the request.
+    /// Executes a command and inspects the resulting state. Only the current primary can execute a command, so the
+    /// state includes everything that was executed before the request.
     async fn look_after<T: Send + 'static>(&self, command: &Command, look: fn(&mut Store) -> T) -> Result<T, Refusal> {
         submit(&self.handle, command).await?;
         self.handle.visit(look).await.ok_or(Refusal::Unavailable)
@@ -362,8 +362,8 @@ impl Service {
         self.look_after(&Command::NOTHING, |store| store.head().removed.is_some()).await
     }
 
-    /// Gives the store the present format before its first mount, if that is possible.
-    /// Returns `Unavailable` while a member may still be starting, so that the client retries.
+    /// Upgrades the store to the current format before its first mount, if possible. Returns `Unavailable` while a
+    /// member may still be starting, so that the client retries.
     async fn upgrade_if_new(&self) -> Result<(), Refusal> {
         let is_used_or_upgraded = |store: &mut Store| store.head().last_mount > 0 || store.head().removed.is_some();
         if self.was_used.load(Ordering::Relaxed) || self.look_after(&Command::NOTHING, is_used_or_upgraded).await? {
@@ -388,14 +388,15 @@ impl Service {
         members.find(|member| *member != self.handle.member() && !self.handle.is_connected_to(*member))
     }
 
-    /// Enables the database, patches and replays, in this order. All members must be connected, which shows that their
-    /// versions know these commands: a member stops at an unknown one. The steps can be repeated.
+    /// Enables the database, patches and replays, in that order. A member stops at a command that it does not know, so
+    /// all members must be connected, which shows that their versions support these commands. The steps are safe to
+    /// repeat.
     ///
-    /// The inner error tells the operator why a step is not possible. After the outer one, the client retries.
+    /// The inner error tells the operator why a step is not possible. After an outer error, the client retries.
     async fn try_upgrade(&self) -> Result<Result<(), String>, Refusal> {
         let slots = self.handle.status().view.as_ref().ok_or(Refusal::Unavailable)?.slots.clone();
         // A witness may have to pass a snapshot on to a replica. With a database, a snapshot is only a marker that
-        // names a state, and a witness lacks the data.
+        // refers to a state, and a witness does not have the data.
         if let Some(witness) = slots.iter().find(|slot| slot.kind == Kind::Witness) {
             return Ok(Err(format!(
                 "member {} is a witness, but the current store format does not support witnesses; replace it with a \
@@ -420,7 +421,7 @@ impl Service {
     }
 }
 
-/// Decodes a command that a client may put into the log. A member stops at a command that it does not know.
+/// Decodes a command that a client is allowed to put in the log. A member stops at a command that it does not know.
 pub(super) fn client_command(bytes: &[u8]) -> Option<Command> {
     let is_upgrade =
         |command: &_| matches!(command, Command::Upgrade { .. } | Command::UsePatches | Command::UseReplays);

@@ -1,9 +1,9 @@
-//! Finds out whether another store uses the same directory of the bucket (Y12).
+//! Detects whether another store is using the same directory in the bucket (Y12).
 //!
-//! A copy of the members' directories has the same id as the original, and would treat the other's objects
-//! as unused. So each primary notes a committed op in the bucket. A later primary of the same history has
-//! executed that op before it serves. A primary that has not is part of another history. It leaves a second
-//! note, and no store deletes objects until an operator has removed that note.
+//! A copy of the members' directories has the same id as the original, and each would treat the other's objects as
+//! unused. Every primary therefore writes a note with a committed op to the bucket. A later primary in the same history
+//! has executed that op before it becomes active, so one that has not must belong to another history. It then leaves a
+//! second note, and no store deletes objects until an operator has removed that note.
 
 use rsm::Handle;
 
@@ -12,14 +12,14 @@ use super::state::machine::Store;
 use crate::client::bucket::Bucket;
 use crate::model::change::Command;
 
-/// Name of the object with an op and the id of the process that has written it.
+/// Name of the object that holds an op and the id of the process that wrote it.
 const WRITER: &str = "writer";
-/// Name of the object that exists after two stores have used the directory.
+/// Name of the object that is created once two stores have used the directory.
 pub(crate) const SHARED: &str = "shared";
 
-/// The part of a member.
+/// One member's part in this check.
 pub(super) struct Writer {
-    /// Random id of this process.
+    /// A random id for this process.
     id: u128,
 }
 
@@ -28,8 +28,8 @@ impl Writer {
         Writer { id: rand::random() }
     }
 
-    /// Returns an error unless this store is the only one that uses the directory. Also renews the note, and returns
-    /// whether that has succeeded. A full bucket refuses the note, and must not stop deletions.
+    /// Fails unless this store is the only one using the directory. Also renews the note, and returns whether that
+    /// succeeded, since a full bucket rejects the note but must not stop deletions.
     pub(super) async fn confirm(&self, handle: &Handle, bucket: &Bucket) -> Result<bool, String> {
         let progress =
             async || handle.visit(|store: &mut Store| store.ops()).await.ok_or("the member is shutting down");
@@ -38,7 +38,7 @@ impl Writer {
         // This proves that no successor has written the note, and commits an op after `last_op`.
         submit(handle, &Command::NOTHING).await.map_err(|refusal| refusal.to_string())?;
 
-        // This primary began to serve after `inherited_op`. No predecessor in its history can have noted a later op.
+        // This primary became active after `inherited_op`, so no predecessor in its history can have noted a later op.
         let (inherited_op, _) = progress().await?;
         if let Some((noted_op, writer)) = note.as_deref().and_then(parse)
             && writer != self.id
@@ -59,7 +59,7 @@ impl Writer {
     }
 }
 
-/// Explains the object [`SHARED`].
+/// Explains the [`SHARED`] object.
 pub(crate) fn shared_line(bucket: &Bucket) -> String {
     format!(
         "two copies of this store have used the bucket {}, so both have stopped cleaning up unused data to avoid \

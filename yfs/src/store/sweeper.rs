@@ -1,14 +1,13 @@
-//! Deletes the extents in the bucket that are not needed any more (Y11, Y12). Only the primary does this.
+//! Deletes extents from the bucket once they are no longer needed (Y11, Y12). Only the primary does this.
 //!
-//! It deletes an extent soon after its last use. It also lists the whole bucket, because a mount can
-//! crash between a request to the bucket and its record, and because an earlier primary may have ended
-//! before its deletions.
+//! It deletes an extent soon after it becomes unused. It also lists the whole bucket, because a mount can crash between
+//! a request to the bucket and the corresponding record, and an earlier primary may have stopped before finishing its
+//! deletions.
 //!
-//! The primary also keeps a *note* with a recent op in the bucket. It reveals a copy of the store that uses the same
-//! objects: see `sole_writer.rs`.
+//! The primary also keeps a *note* with a recent op in the bucket, which reveals any copy of the store that uses the
+//! same objects; see `sole_writer.rs`.
 //!
-//! An *extent* is an immutable sequence of a file's blocks. It is stored on the members, or in the *bucket* of an
-//! object store.
+//! An extent is an immutable sequence of a file's blocks, stored on the members or in an object storage bucket.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -27,23 +26,23 @@ use crate::client::credentials::Credentials;
 use crate::model::change::{BucketUse, ExtentId, MountId};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Pause between two looks at the role of the member. A new primary writes its note at once.
+/// Interval between checks of the member's role. A new primary writes its note immediately.
 const LOOK: Duration = Duration::from_millis(50);
-/// Pause after a failure.
+/// Delay after a failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
-/// Longest time between two listings.
+/// Maximum interval between listings.
 const LISTING_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// The pause after a listing is at least this many times as long as the listing.
 const PAUSE_FACTOR: u32 = 30;
-/// Extents that are compared with one state.
+/// Number of extents to compare against one state.
 const CHUNK: usize = 1000;
 
-/// What a primary knows.
+/// The primary's sweeping state.
 struct Sweeper {
     bucket: Option<Arc<Bucket>>,
     deletions: Deletions,
     writer: Writer,
-    /// The last mount, and the last extent of each mount, when the note in the bucket was written.
+    /// The last mount, and each mount's last extent, at the time when the note in the bucket was written.
     noted: Option<(u64, Vec<(MountId, u64)>)>,
     listed: Option<Listed>,
 }
@@ -52,14 +51,15 @@ struct Sweeper {
 struct Listed {
     ended: Instant,
     took: Duration,
-    /// The mounts before it.
+    /// The mounts that existed before it.
     mounts: BTreeSet<MountId>,
-    /// Number of the last mount that had joined before it.
+    /// The id of the last mount that joined before it.
     last_mount: u64,
 }
 
 impl Listed {
-    /// Whether the next listing is due. It comes early if a mount has ended, which may have left unused objects.
+    /// Whether the next listing is due. It is brought forward if a mount has ended, since it may have left unused
+    /// objects.
     fn is_outdated(&self, head: &Head) -> bool {
         let joined_since = (self.last_mount + 1..=head.last_mount).map(MountId);
         let mut mounts = self.mounts.iter().copied().chain(joined_since);
@@ -91,32 +91,33 @@ fn is_leading(handle: &Handle) -> bool {
 
 impl Sweeper {
     /// Makes one pass, if this member is the primary of a store with a bucket. It proposes unused extents for deletion,
-    /// deletes those that the replicas agree on, and lists the bucket if that is due.
+    /// deletes those that the replicas agree on, and lists the bucket when that is due.
     async fn sweep(&mut self, handle: &Handle, credentials: Option<&Credentials>) -> Result<(), String> {
-        // The state lists the extents that have lost their last use. Only the primary needs that list, but each member
-        // empties it here, because it would otherwise grow.
+        // The state lists the extents that have become unused. Only the primary needs that list, but every member
+        // drains it here, because it would otherwise keep growing.
         let look = |store: &mut Store| (store.take_dropped(), store.head().clone());
-        // `head` is the small part of the state, with the mounts and settings. `None` means that the member has ended.
+        // `head` is the small part of the state, with the mounts and settings. `None` means that the member has
+        // stopped.
         let Some((dropped, head)) = handle.visit(look).await else { return Ok(()) };
         if !is_leading(handle) {
             self.reset();
             return Ok(());
         }
-        // `upgraded` has the id of the file system, and exists in each store with a bucket. `used` has the address of
-        // the bucket, and says which extents belong into it.
+        // `upgraded` holds the file system's id, and exists in every store with a bucket. `used` holds the bucket's
+        // address, and says which extents belong in it.
         let (Some(upgraded), Some(used)) = (&head.upgraded, head.bucket()) else {
             self.reset();
             return Ok(());
         };
 
-        // An operator can change the endpoint of the bucket, which needs a new client.
+        // An operator can change the bucket's endpoint, which requires a new client.
         let bucket = match self.bucket.take() {
             Some(bucket) if bucket.address == used.address => bucket,
             _ => Arc::new(Bucket::new(&used.address, upgraded.id, credentials)?),
         };
         self.bucket = Some(Arc::clone(&bucket));
 
-        // Extents from before the use of the bucket are on the members, which delete them themselves.
+        // Extents that predate the bucket are on the members, which delete them on their own.
         self.deletions.propose(dropped.into_iter().filter(|extent| used.has(*extent)));
         self.renew_note_and_delete(handle, &bucket, &head).await?;
 
@@ -128,7 +129,7 @@ impl Sweeper {
         Ok(())
     }
 
-    /// Forgets all work, so that the member begins with a note and a listing when it has to sweep again.
+    /// Forgets all progress, so that the member starts with a note and a listing the next time it has to sweep.
     fn reset(&mut self) {
         self.deletions.clear();
         self.bucket = None;
@@ -136,8 +137,8 @@ impl Sweeper {
         self.listed = None;
     }
 
-    /// Deletes the extents that the replicas agree on (Y11), unless another store uses the bucket (Y12). That check
-    /// renews the note, so it also runs if the mounts may have stored further extents.
+    /// Deletes the extents that the replicas agree on (Y11), unless another store is using the bucket (Y12). That check
+    /// renews the note, so it also runs whenever the mounts may have stored more extents.
     async fn renew_note_and_delete(&mut self, handle: &Handle, bucket: &Bucket, head: &Head) -> Result<(), String> {
         let agreed = self.deletions.take_agreed().await;
         let written = Some(written(head));
@@ -166,7 +167,7 @@ impl Sweeper {
         }
     }
 
-    /// Lists the whole bucket, and proposes the extents for deletion that this member does not need.
+    /// Lists the whole bucket, and proposes deleting the extents that this member does not need.
     async fn list_unneeded(
         &mut self,
         handle: &Handle,
@@ -180,7 +181,7 @@ impl Sweeper {
             let mut extents: Vec<ExtentId> = chunk.into_iter().collect::<Result<_, _>>()?;
             extents.retain(|extent| used.has(*extent));
             self.deletions.propose(deletions::unneeded(handle, extents).await.unwrap_or_default());
-            // All extents count as needed during a backup, so the listing is repeated after it.
+            // All extents count as needed during a backup, so repeat the listing afterwards.
             if handle.visit(|store: &mut Store| store.head().is_pinned()).await != Some(false) {
                 return Ok(());
             }
@@ -193,7 +194,7 @@ impl Sweeper {
     }
 }
 
-/// A value that changes whenever the mounts may have stored further extents.
+/// A value that changes whenever the mounts may have stored more extents.
 fn written(head: &Head) -> (u64, Vec<(MountId, u64)>) {
     (head.last_mount, head.mounts.iter().map(|(id, mount)| (*id, mount.last_extent)).collect())
 }

@@ -1,4 +1,4 @@
-//! Backups that are damaged, backups of a damaged store, and a backup of an older version.
+//! Damaged backups, backups of a damaged store, and a backup from an older version.
 
 use std::fs;
 use std::io::{Read, Seek};
@@ -13,7 +13,7 @@ use crate::space::random_bytes;
 
 const BLOCK: usize = 16 << 10;
 
-/// The exit status of `yfs` with these arguments and a path, and its output.
+/// Runs `yfs` with these arguments and a path, and returns its exit status and output.
 fn run(arguments: &[&str], path: &Path) -> (i32, String) {
     let output = yfs_command().args(arguments).arg(path).output().expect("yfs runs");
     (output.status.code().expect("it exits"), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into())
@@ -27,7 +27,7 @@ fn verify(backup: &Path) -> (i32, String) {
     run(&["backup", "--verify"], backup)
 }
 
-/// Restores a backup and mounts the result. Also returns the exit status and output of the command.
+/// Restores a backup and mounts the result. Also returns the command's exit status and output.
 fn restore(backup: &Path) -> (Cluster, (i32, String)) {
     let dir = tempfile::tempdir().expect("a directory");
     let host = format!("127.42.{}.2", rand::random::<u8>());
@@ -48,14 +48,14 @@ fn assert_names_only(result: &(i32, String), path: &str) {
     assert!(result.0 == 1 && named == [expected], "{result:?}");
 }
 
-/// The extent in this directory that has the data of a file of [`write`].
+/// Finds the extent in this directory that holds the data of a file created by [`write`].
 fn extent_of(dir: &Path, number: u64) -> PathBuf {
     let mut files = fs::read_dir(dir.join("extents")).expect("listed").flatten().map(|file| file.path());
     let data = random_bytes(number, FILE_BYTES);
     files.find(|path| fs::read(path).is_ok_and(|found| found.starts_with(&data))).expect("an extent")
 }
 
-/// Checks all blocks but one of a file of [`write`]. It reads them in order, so that the mount reads ahead.
+/// Checks all but one block of a file created by [`write`]. It reads them in order, so that the mount reads ahead.
 fn assert_has_other_blocks(dir: &Path, number: u64, damaged: usize) {
     let mut file = fs::File::open(dir.join(number.to_string())).expect("opened");
     let mut found = vec![0; BLOCK];
@@ -122,7 +122,7 @@ fn an_extent_that_the_store_has_lost_costs_one_file_and_the_earlier_backup_is_ke
     fs::remove_file(cluster.mount(1).join("0"))
         .and_then(|()| fs::File::open(cluster.mount(1))?.sync_all())
         .expect("ok");
-    // The backup has the first of these.
+    // The backup already has the first of these two extents.
     for number in [1, 4] {
         fs::remove_file(extent_of(&cluster.dir().join("store-1"), number)).expect("removed");
     }
@@ -160,7 +160,7 @@ fn a_backup_takes_each_block_from_any_copy_and_names_a_file_only_for_a_block_tha
         }
     });
     let backup = cluster.dir().join("backup");
-    // The backup needs only a majority, and each block of file 0 is on two members.
+    // The backup only needs a majority, and each block of file 0 is on two members.
     assert_names_only(&back_up(&cluster, &backup), "/1");
     assert_names_only(&verify(&backup), "/1");
     let (restored, result) = restore(&backup);
@@ -218,7 +218,7 @@ fn a_backup_without_the_page_of_its_root_directory_is_restored_with_the_other_fi
     let Some((_cluster, backup)) = store_with_backup(40) else { return };
     let path = backup.join("state.redb");
     let bytes = fs::read(&path).expect("read");
-    // This leaf begins with the head, whose key has one byte, and the root's inode.
+    // This leaf starts with the head, whose key is one byte long, and the root's inode.
     let is_first = |page: &[u8]| page[0] == 1 && page[4 + 8 * usize::from(page[2])..].starts_with(&[0, 1, 0, 0, 0]);
     let offset = 4096 * bytes.chunks(4096).position(is_first).expect("the first leaf") as u64;
     fs::File::options().write(true).open(path).and_then(|file| file.write_all_at(&[0; 4096], offset)).expect("written");
@@ -245,7 +245,7 @@ fn a_backup_of_6184f6a8_is_verified_and_restored() {
     }
 }
 
-/// The fixture has labelled extents, two patches in its database, and a third one only in its log.
+/// The fixture has labelled extents, two patches in its database, and a third that is only in its log.
 #[test]
 fn a_store_of_format_3_opens_with_its_patches_and_serves_as_a_backup() {
     if !can_mount() {
@@ -272,7 +272,7 @@ fn an_older_copy_of_a_store_does_not_replace_a_newer_backup() {
     }
     let [newer, older] = [(); 2].map(|()| Cluster::start_in(unpack("store-6184f6a8"), &ONE));
     let backup = newer.dir().join("backup");
-    // Each of these takes an op.
+    // Each of these writes uses up an op.
     for number in 0..100 {
         bucket::store(&newer.mount(1).join("new"), &[number]).expect("stored");
     }
@@ -292,7 +292,7 @@ fn patches_in_an_upgraded_store_survive_a_restart_and_a_restore() {
     let mut data = random_bytes(1, 64 << 10);
     let open = || fs::File::options().write(true).open(&path).expect("opened");
     fs::write(&path, &data).expect("written");
-    // No mount tidies a file of this size.
+    // Mounts do not tidy files of this size.
     data.truncate(48 << 10);
     open().set_len(48 << 10).and_then(|()| open().sync_all()).expect("stored");
     cluster.ask(&["upgrade"]);

@@ -1,4 +1,4 @@
-//! A mount that starts before its servers. `tests/hosts/test_yfs.py` tests the line of `/etc/fstab`.
+//! A mount that starts before its servers. The `/etc/fstab` entry is tested in `tests/hosts/test_yfs.py`.
 
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
@@ -14,7 +14,7 @@ use test_size::short_or_long;
 
 use crate::cluster::{Cluster, Process, program, wait_until};
 
-/// Runs `mount.yfs` at the directory while the lock server is paused, until it is mounted. Then unmounts it.
+/// Runs `mount.yfs` on the directory while the lock server is paused, waits until it is mounted, and then unmounts it.
 fn mount_before_the_lock_server(cluster: &Cluster, mut helper: Command, dir: &Path, absence: Duration) {
     let output = cluster.dir().join("helper.log");
     cluster.signal("locks 1", Signal::STOP);

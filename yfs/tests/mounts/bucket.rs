@@ -1,4 +1,4 @@
-//! File data in a bucket of a real S3 server.
+//! File data in a bucket on a real S3 server.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -20,12 +20,12 @@ use crate::space::random_bytes;
 pub(crate) const CREDENTIALS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/bucket-credentials");
 const MIB: u64 = 1 << 20;
 
-/// The server for all running tests, if `YFS_TEST_BUCKET` is set.
+/// The server shared by all running tests, if `YFS_TEST_BUCKET` is set.
 pub(crate) fn shared_server() -> Option<Arc<S3Server>> {
     std::env::var_os("YFS_TEST_BUCKET").filter(|value| !value.is_empty()).map(|_| running_server())
 }
 
-/// The server for all running tests that need no server of their own.
+/// The server shared by all running tests that do not need their own.
 pub(crate) fn running_server() -> Arc<S3Server> {
     static SERVER: Mutex<Weak<S3Server>> = Mutex::new(Weak::new());
     let mut shared = SERVER.lock().expect("the server has started");
@@ -34,7 +34,7 @@ pub(crate) fn running_server() -> Arc<S3Server> {
     server
 }
 
-/// Whether a test with a server can run.
+/// Whether tests that need a server can run.
 pub(crate) fn can_run() -> bool {
     if test_bucket::program().is_none() {
         test_size::skip("it needs `weed`, the program of SeaweedFS, in PATH");
@@ -43,12 +43,12 @@ pub(crate) fn can_run() -> bool {
     can_mount()
 }
 
-/// Starts a server for one test, if that can run.
+/// Starts a dedicated server for one test, if the test can run.
 pub(crate) fn own_server() -> Option<S3Server> {
     can_run().then(|| S3Server::start(&std::env::temp_dir()))
 }
 
-/// The test's own access to the bucket.
+/// Gives the test direct access to the bucket.
 pub(crate) struct Objects(AmazonS3, tokio::runtime::Runtime);
 
 impl Objects {
@@ -127,7 +127,7 @@ fn new_data_goes_to_the_bucket_and_only_unused_objects_are_deleted() {
     fs::remove_file(one.dir.join("removed")).expect("removed");
     wait_until("the objects of the removed file are deleted", || objects.names() == kept);
 
-    // The mount stores an object and dies before its record.
+    // Simulate a mount that stores an object and dies before sending its record.
     let object = kept.difference(&marks).next().expect("an extent");
     let directory = object.rsplit_once('/').expect("a directory").0;
     objects.put(&format!("{directory}/1000"), vec![1]);
@@ -160,7 +160,7 @@ fn an_outage_of_the_bucket_gives_errors_and_loses_nothing() {
     let mut file = File::create(path(1, "during")).expect("created");
     file.sync_all().and_then(|()| fs::metadata(path(2, "during"))).expect("seen");
 
-    // The server accepts requests, and executes them only after their timeouts.
+    // The server accepts requests, but only executes them after they have timed out.
     let pid = Pid::from_raw(server.pid().cast_signed()).expect("an id");
     kill_process(pid, Signal::STOP).expect("paused");
     file.write_all(&data).expect("cached");

@@ -1,4 +1,4 @@
-//! A slow or full bucket costs time, never files. A proxy before a real S3 server disturbs the requests.
+//! A slow or full bucket causes delays, but never loses files. A proxy in front of a real S3 server injects the faults.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -15,7 +15,7 @@ use crate::space::random_bytes;
 
 const MIB: u64 = 1 << 20;
 
-/// A store with one member, whose bucket is behind a proxy.
+/// A single-member store whose bucket is behind a proxy.
 pub(crate) struct Disturbed {
     pub(crate) cluster: Cluster,
     pub(crate) proxy: Proxy,
@@ -24,7 +24,7 @@ pub(crate) struct Disturbed {
 }
 
 impl Disturbed {
-    /// `None` if the test cannot run.
+    /// Returns `None` if the test cannot run.
     pub(crate) fn start(mounts: &str) -> Option<Self> {
         let server = bucket::can_run().then(bucket::running_server)?;
         let proxy = Proxy::before(&server.endpoint());
@@ -169,7 +169,7 @@ fn small_files_work_while_the_bucket_is_down() {
         store(&test.path(1, "small"), &[number]).expect("stored");
         assert!(has(&test.path(2, "small"), &[number]));
         if number == 4 {
-            // This fills the log up to its limit for extents.
+            // This fills the log up to its extent limit.
             fs::write(test.path(1, "large"), vec![7; 31 * MIB as usize]).expect("written");
         }
     }
@@ -204,7 +204,7 @@ fn new_keys_are_used_without_a_restart_and_sighup_ends_nothing() {
     let valid = fs::read_to_string(bucket::CREDENTIALS).expect("read");
     fs::write(&keys, &valid).expect("written");
     let mount = Mount::start(&test.cluster, "own", &["--bucket-credentials", &keys.to_string_lossy()]);
-    // The server knows one key. The proxy lets it expire until the mount signs with another one.
+    // The server only knows one key. The proxy reports it as expired until the mount signs with a different one.
     let mut has_seen_new = false;
     test.proxy.set_rule(move |request| {
         has_seen_new |= request.header("authorization").is_some_and(|value| value.contains("Credential=new/"));
@@ -282,7 +282,7 @@ fn one_bad_answer_is_not_reported_as_a_loss() {
 fn a_slow_uplink_carries_a_large_file_about_once() {
     let Some(test) = Disturbed::start("2") else { return };
     test.proxy.set_rule(|request| is_upload(request).then_some(Fault::Uplink(5_000_000 / 8)));
-    // `fsync` diverts a file to the members, so the uploads that are under way at that moment are sent twice.
+    // `fsync` diverts a file to the members, so the uploads in flight at that moment are sent twice.
     for (name, mib, repeated_mib) in [("plain", 28, 0), ("synced", 12, 4)] {
         let data = random_bytes(mib, mib * MIB);
         let began = std::time::Instant::now();

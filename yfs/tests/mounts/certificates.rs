@@ -1,4 +1,4 @@
-//! The certificates of the guide, with a real store and a real lock server.
+//! Tests the guide's certificate setup with a real store and a real lock server.
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
@@ -13,7 +13,7 @@ use crate::cluster::{Process, can_mount, program, wait_until};
 const GUIDE: &str = include_str!("../../../docs/yfs.md");
 const GUIDE_CLUSTER: &str = "1=10.0.0.1:7101,2=10.0.0.2:7101,3=10.0.0.3:7101";
 
-/// A command line without quotes. Its first word is one of the names that the binary `yfs` answers to.
+/// Builds a command from a line without quotes. Its first word is one of the names that the `yfs` binary answers to.
 fn command(dir: &Path, line: &str) -> Command {
     let mut words = line.split_whitespace();
     let mut command = Command::new(program());
@@ -31,7 +31,7 @@ fn run(dir: &Path, line: &str) -> Result<(), String> {
     Err(String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
-/// The flags for the certificate `name` in `dir`, and for the CA beside it.
+/// The flags for the certificate `name` in `dir`, and for the CA next to it.
 fn tls_flags(prefix: &str, dir: &str, name: &str) -> String {
     format!("--{prefix}-cert={dir}/{name}.crt --{prefix}-key={dir}/{name}.key --{prefix}-ca={dir}/ca.crt")
 }
@@ -76,7 +76,7 @@ fn a_mount_reaches_both_clusters_and_no_other_client_of_the_lock_servers_reaches
     assert!(mount.0.wait().expect("it ends").success());
 
     run(dir, &format!("yfs backup copy --store={store} {of_host}")).expect("a host can read all files");
-    // The client trusts the store, so only the store can be the one that rejects the connection.
+    // The client trusts the store, so any rejection must come from the store.
     let both = ["locks/ca/ca.crt", "yfs-tls/ca.crt"].map(|path| fs::read(dir.join(path)).expect("read")).concat();
     fs::write(dir.join("locks/nightly/tls/ca.crt"), both).expect("written");
     let of_nightly = tls_flags("tls", "locks/nightly/tls", "nightly");

@@ -15,24 +15,24 @@ use test_bucket::S3Server;
 use crate::bucket;
 use crate::link::Link;
 
-/// Longest wait for a condition.
+/// How long to wait for a condition.
 const DEADLINE: Duration = Duration::from_secs(60);
 
-/// Lines of each log that a failed test prints.
+/// Number of lines that a failed test prints from each log.
 const PRINTED_LINES: usize = 60;
 
-/// Lock servers, a store and mounts. They are stopped when this value is dropped. A failed test prints their logs.
+/// Lock servers, a store and mounts, which are stopped on drop. A failed test prints their logs.
 pub(crate) struct Cluster {
     child: Child,
     dir: tempfile::TempDir,
     arguments: Vec<String>,
-    /// What `yfs dev` has printed.
+    /// The output of `yfs dev`.
     instructions: Vec<String>,
-    /// The server of its bucket, if `YFS_TEST_BUCKET` is set.
+    /// The server for its bucket, if `YFS_TEST_BUCKET` is set.
     server: Option<Arc<S3Server>>,
 }
 
-/// Whether mounts are possible here. If not, the test is skipped, except in CI.
+/// Whether mounting is possible here. If not, the test is skipped, except in CI.
 pub(crate) fn can_mount() -> bool {
     let has_fuse = std::fs::File::options().read(true).write(true).open("/dev/fuse").is_ok();
     let can_mount = has_fuse && rustix::process::geteuid().is_root();
@@ -42,12 +42,12 @@ pub(crate) fn can_mount() -> bool {
     can_mount
 }
 
-/// The program under test.
+/// The binary under test.
 pub(crate) fn program() -> PathBuf {
     std::env::var_os("YFS_TEST_PROGRAM").unwrap_or_else(|| env!("CARGO_BIN_EXE_yfs").into()).into()
 }
 
-/// Runs the program under test. It has the keys of the tests' bucket.
+/// A command that runs the binary under test, with the keys for the test bucket.
 pub(crate) fn yfs_command() -> Command {
     command_of(&program())
 }
@@ -64,7 +64,7 @@ pub(crate) fn wait_until(what: &str, is_true: impl FnMut() -> bool) {
 }
 
 impl Cluster {
-    /// Starts one lock server, a store with one member, and a mount. `None` without permission to mount.
+    /// Starts one lock server, a single-member store and a mount. Returns `None` without permission to mount.
     pub(crate) fn small() -> Option<Self> {
         can_mount().then(|| Cluster::start(&["--replicas", "1", "--mounts", "1"]))
     }
@@ -79,23 +79,22 @@ impl Cluster {
         cluster
     }
 
-    /// Like [`Cluster::start`], but `YFS_TEST_BUCKET` has no effect.
+    /// Like [`Cluster::start`], but ignores `YFS_TEST_BUCKET`.
     pub(crate) fn without_bucket(arguments: &[&str]) -> Self {
         Cluster::start_in(tempfile::tempdir().expect("a directory"), arguments)
     }
 
-    /// Starts `yfs dev` in a directory that may have the data of members.
+    /// Starts `yfs dev` in a directory that may already contain members' data.
     pub(crate) fn start_in(dir: tempfile::TempDir, arguments: &[&str]) -> Self {
         let arguments: Vec<String> = arguments.iter().map(ToString::to_string).collect();
         let (child, instructions) = start(dir.path(), &arguments);
         Cluster { child, dir, arguments, instructions, server: None }
     }
 
-    /// Kills all processes, and starts them again in the same directory. `change` can change the
-    /// directory in between.
+    /// Kills all processes, and restarts them in the same directory. `change` can modify the directory in between.
     pub(crate) fn crash_and_restart(&mut self, change: impl FnOnce(&Path)) {
         let names = self.instructions.iter().filter_map(|line| line.strip_prefix("# ")?.split_once(": kill -9 "));
-        // A process that the test has killed before is not a child of `yfs dev` any more.
+        // A process that the test has already killed is no longer a child of `yfs dev`.
         let parent = format!("PPid:\t{}\n", self.child.id());
         let runs =
             |id: &str| std::fs::read_to_string(format!("/proc/{id}/status")).is_ok_and(|it| it.contains(&parent));
@@ -105,7 +104,7 @@ impl Cluster {
         (self.child, self.instructions) = start(self.dir.path(), &self.arguments);
     }
 
-    /// The directory with the data of all servers.
+    /// The directory that holds all servers' data.
     pub(crate) fn dir(&self) -> &Path {
         self.dir.path()
     }
@@ -116,7 +115,7 @@ impl Cluster {
         drop(self.child.wait());
     }
 
-    /// The directory of a mount. The first is 1.
+    /// A mount's directory. Mounts are numbered from 1.
     pub(crate) fn mount(&self, number: usize) -> PathBuf {
         self.dir.path().join(number.to_string())
     }
@@ -129,7 +128,7 @@ impl Cluster {
         kill_process(id, signal).expect("the process exists");
     }
 
-    /// Kills a member that `yfs dev` has started, and waits until its address is free.
+    /// Kills a member that `yfs dev` started, and waits until its address is free.
     pub(crate) fn kill_member(&self, id: usize) {
         self.signal(&format!("store {id}"), Signal::KILL);
         let address = self.addresses().0.split(',').nth(id - 1).expect("a member");
@@ -142,13 +141,13 @@ impl Cluster {
         line.and_then(|line| line.split_once(" LOCK_ENDPOINTS=")).expect("it was printed")
     }
 
-    /// The source of the file system for mount(8).
+    /// The file system's source argument for mount(8).
     pub(crate) fn source(&self) -> String {
         let (store, locks) = self.addresses();
         format!("{locks}/{store}")
     }
 
-    /// What `yfs` prints if it is run on this store with these arguments.
+    /// Runs `yfs` against this store with these arguments, and returns its output.
     pub(crate) fn ask(&self, arguments: &[&str]) -> String {
         let mut yfs = yfs_command();
         let answer = yfs.args(arguments).args(["--store", self.addresses().0]).output().expect("yfs runs");
@@ -159,17 +158,17 @@ impl Cluster {
         self.server.is_some()
     }
 
-    /// What `yfs status --json` prints.
+    /// The output of `yfs status --json`.
     pub(crate) fn status(&self) -> serde_json::Value {
         serde_json::from_str(&self.ask(&["status", "--json"])).unwrap_or_default()
     }
 
-    /// Starts a member of the store again, after the test has killed it.
+    /// Restarts a store member that the test has killed.
     pub(crate) fn start_member(&self, id: usize) -> Process {
         self.start_member_of(id, &self.member_list())
     }
 
-    /// Like [`Cluster::start_member`], with this filter for its log.
+    /// Like [`Cluster::start_member`], with this log filter.
     pub(crate) fn start_member_logging(&self, id: usize, filter: &str) -> Process {
         Process(self.member_command(id, &self.member_list()).env("RUST_LOG", filter).spawn().expect("yfs starts"))
     }
@@ -179,7 +178,7 @@ impl Cluster {
         members.collect::<Vec<_>>().join(",")
     }
 
-    /// Starts a member of the store with this list of members.
+    /// Starts a store member with this member list.
     pub(crate) fn start_member_of(&self, id: usize, members: &str) -> Process {
         Process(self.member_command(id, members).spawn().expect("yfs starts"))
     }
@@ -194,12 +193,12 @@ impl Cluster {
         command
     }
 
-    /// What `yfs check` prints.
+    /// The output of `yfs check`.
     pub(crate) fn check(&self) -> String {
         self.ask(&["check"])
     }
 
-    /// The process of the mount at this directory, if the store knows such a mount.
+    /// The process serving the mount at this directory, if the store knows about such a mount.
     pub(crate) fn process_at(&self, dir: &Path) -> Option<Pid> {
         let status: serde_json::Value = serde_json::from_str(&self.ask(&["status", "--json"])).expect("JSON");
         let mut mounts = status["mounts"].as_array().expect("a list").iter();
@@ -207,14 +206,14 @@ impl Cluster {
         mount["pid"].as_i64().and_then(|id| Pid::from_raw(id.try_into().ok()?))
     }
 
-    /// Size of all extents of the first member.
+    /// Total size of the first member's extents.
     pub(crate) fn stored_bytes(&self) -> u64 {
         self.extents(1).iter().map(|(_, bytes)| bytes).sum()
     }
 
-    /// Names and sizes of the extents of a member, without the files that it still writes.
+    /// Names and sizes of a member's extents, excluding files that it is still writing.
     pub(crate) fn extents(&self, member: u32) -> BTreeSet<(OsString, u64)> {
-        // A member whose disk was lost makes the directory when it has started.
+        // A member whose disk was lost only creates the directory once it has started.
         let files = std::fs::read_dir(self.dir().join(format!("store-{member}/extents"))).into_iter().flatten();
         let files = files.flatten().filter(|file| file.file_name() != "id" && file.path().extension().is_none());
         files.filter_map(|file| Some((file.file_name(), file.metadata().ok()?.len()))).collect()
@@ -235,7 +234,7 @@ impl Drop for Cluster {
     }
 }
 
-/// A process that is killed when this value is dropped.
+/// A process that is killed on drop.
 pub(crate) struct Process(pub(crate) Child);
 
 impl Drop for Process {
@@ -245,8 +244,7 @@ impl Drop for Process {
     }
 }
 
-/// A further mount of a cluster, which a test can kill or cut off from the store. Drop it before the
-/// cluster.
+/// An additional mount, which a test can kill or cut off from the store. Drop it before the cluster.
 pub(crate) struct Mount {
     pub(crate) dir: PathBuf,
     /// Its only route to the store.
@@ -255,7 +253,7 @@ pub(crate) struct Mount {
 }
 
 impl Mount {
-    /// Mounts a cluster with one member at the directory `name`. The arguments are for `yfs mount`.
+    /// Mounts a single-member cluster at the directory `name`. The arguments are passed to `yfs mount`.
     pub(crate) fn start(cluster: &Cluster, name: &str, arguments: &[&str]) -> Self {
         Mount::start_of(&program(), cluster, name, arguments)
     }
@@ -276,7 +274,7 @@ impl Mount {
         mount
     }
 
-    /// What the mount has logged.
+    /// The mount's log output.
     pub(crate) fn log(&self) -> String {
         std::fs::read_to_string(self.dir.with_extension("log")).expect("read")
     }
@@ -295,11 +293,11 @@ impl Drop for Mount {
     }
 }
 
-/// Starts `yfs dev`. Returns what it has printed.
+/// Starts `yfs dev`, and returns the process and its output.
 fn start(dir: &Path, arguments: &[String]) -> (Child, Vec<String>) {
     let mut command = yfs_command();
     command.arg("dev").arg("--dir").arg(dir).args(arguments).stdout(Stdio::piped());
-    // A member writes its whole log when it starts for the first time.
+    // A member writes its whole log when it first starts.
     command.envs([("YFS_STORE_LOG_MIB", "32"), ("LOCK_SERVER_LOG_MIB", "4")]);
     let mut child = command.spawn().expect("yfs starts");
     let lines = BufReader::new(child.stdout.take().expect("a pipe")).lines().map_while(Result::ok);

@@ -28,7 +28,7 @@ pub(crate) fn with_mounts(test: &str, run: impl FnOnce([PathBuf; 2])) {
     }
 }
 
-/// Calls a function for each mount at the same time.
+/// Calls a function for both mounts concurrently.
 pub(crate) fn at_once<T: Send>(mounts: &[PathBuf; 2], run: impl Fn(&Path) -> T + Sync) -> [T; 2] {
     std::thread::scope(|scope| {
         let threads = mounts.each_ref().map(|mount| scope.spawn(|| run(mount)));
@@ -36,7 +36,7 @@ pub(crate) fn at_once<T: Send>(mounts: &[PathBuf; 2], run: impl Fn(&Path) -> T +
     })
 }
 
-/// Makes a random change, or reads something, in a directory. Returns what a program can see.
+/// Makes a random change or read in a directory, and returns the result as an application would see it.
 fn step(dir: &Path, random: &mut impl FnMut(u64) -> u64) -> Result<String, io::ErrorKind> {
     let path = |number: u64| match number {
         0..6 => dir.join(format!("f{number}")),
@@ -105,7 +105,7 @@ fn the_attributes_of_an_open_file_are_those_that_another_mount_has_just_set() {
         for length in 0..short_or_long(50, 200) {
             file.set_len(length).expect("changed");
             assert_eq!(open.metadata().expect("it exists").len(), length);
-            // The kernel gets the attributes with the name, and keeps them for a moment.
+            // The kernel receives the attributes with the lookup, and caches them briefly.
             assert_eq!(fs::metadata(mounts[1].join("file")).expect("it exists").len(), length);
         }
     });
@@ -195,7 +195,7 @@ fn the_parts_of_a_large_asynchronous_append_stay_in_order() {
     });
 }
 
-/// Submits one write with io_submit(2), and waits until it has ended.
+/// Submits one write with io_submit(2), and waits for it to complete.
 #[allow(unsafe_code)]
 fn write_asynchronously(file: &File, data: &[u8]) {
     const IOCB_CMD_PWRITE: u16 = 1;

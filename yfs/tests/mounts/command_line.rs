@@ -1,4 +1,4 @@
-//! The programs `yfs` and `mount.yfs` with the arguments, variables and logs that users give them.
+//! Tests `yfs` and `mount.yfs` with the arguments, variables and logs that users give them.
 
 use std::io::Write;
 use std::net::TcpListener;
@@ -24,7 +24,7 @@ fn variables_are_read_as_env_files_leave_them() {
             .env_remove("YFS_TLS_CA");
         text(&yfs.output().expect("yfs runs"))
     };
-    // Members that never answer.
+    // Members that never respond.
     let members = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").expect("a port"));
     let [first, second] = members.each_ref().map(|member| member.local_addr().expect("an address").to_string());
     let line = status(&format!("\"{first},{second}\"\r\n"), "");
@@ -37,7 +37,7 @@ fn variables_are_read_as_env_files_leave_them() {
     assert!(line.contains("--tls-ca must be used together"), "{line}");
 }
 
-/// No server runs, so a command that checked its input too late would report another error.
+/// No server is running, so a command that checked its input too late would report a different error.
 #[test]
 fn bad_input_is_rejected_before_it_is_used() {
     let dir = tempfile::tempdir().expect("a directory");
@@ -162,7 +162,7 @@ fn a_reload_does_not_kill_a_mount_that_is_still_reading_its_settings() {
     assert!(mount.0.wait().expect("it exits").success());
 }
 
-/// The log is a closed pipe, which has the same effect as a full disk, or a full pipe.
+/// The log is either a closed pipe, which has the same effect as a full disk, or a full pipe.
 #[test]
 fn a_mount_whose_log_cannot_be_written_goes_on() {
     if !can_mount() {
@@ -170,7 +170,7 @@ fn a_mount_whose_log_cannot_be_written_goes_on() {
     }
     let dir = tempfile::tempdir().expect("a directory");
     for is_closed in [true, false] {
-        // A store that closes each connection. The mount logs this and tries again.
+        // A store that closes every connection. The mount logs this and retries.
         let store = TcpListener::bind("127.0.0.1:0").expect("a port");
         store.set_nonblocking(true).expect("set");
         let address = store.local_addr().expect("an address").to_string();

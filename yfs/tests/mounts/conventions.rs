@@ -1,4 +1,4 @@
-//! Conventions of Linux that the kernel leaves to the file system.
+//! Linux conventions that the kernel leaves to the file system.
 
 use std::fs::{self, File, Permissions};
 use std::io::Read;
@@ -15,7 +15,7 @@ use crate::cluster::Cluster;
 use crate::coherence::with_mounts;
 use crate::open_files::open;
 
-/// User and group of an ordinary user.
+/// The user and group id of an unprivileged user.
 const NOBODY: u32 = 65534;
 
 /// Reads at most 4 KiB through the kernel's page cache.
@@ -36,7 +36,7 @@ fn sendfile_returns_what_another_mount_has_written() {
             writer.write_all_at(&[round; 4096], 0).expect("written");
             assert!(send(&reader, 0) == Ok(vec![round; 4096]), "round {round}");
         }
-        // The kernel cannot drop a page whose read waits for the lock. That must not block the writer.
+        // The kernel cannot drop a page while a read of it is waiting for the lock. That must not block the writer.
         let is_over = AtomicBool::new(false);
         std::thread::scope(|scope| {
             for offset in [0, 1 << 15] {
@@ -58,7 +58,7 @@ fn sendfile_returns_what_another_mount_has_written() {
     });
 }
 
-/// Runs a command as an ordinary user. Returns its output.
+/// Runs a command as an unprivileged user, and returns its output.
 fn as_nobody(command: &mut Command, dir: &Path) -> std::io::Result<String> {
     let output = command.current_dir(dir).uid(NOBODY).gid(NOBODY).output()?;
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

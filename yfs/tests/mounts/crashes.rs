@@ -1,4 +1,4 @@
-//! Crashes of mounts and servers.
+//! Mount and server crashes.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -11,8 +11,8 @@ use rustix::process::Signal;
 
 use crate::cluster::{Cluster, Mount, can_mount, wait_until, yfs_command};
 
-/// A store with one replica, whose two mounts have a lease of one second. `None` without permission
-/// to mount.
+/// Starts a single-replica store with two mounts that have a one-second lease. Returns `None` without permission to
+/// mount.
 fn with_short_lease() -> Option<(Cluster, [PathBuf; 2])> {
     can_mount().then(|| {
         let cluster = Cluster::start(&["--replicas", "1", "--lease", "1"]);
@@ -37,7 +37,7 @@ fn the_files_of_a_dead_mount_are_free_after_its_lease_and_have_what_was_synced()
 
 #[test]
 fn the_recovery_of_a_mount_does_not_repeat_its_removal_of_a_name() {
-    // The oldest session recovers, which is that of the cluster's own mount.
+    // Recovery is done by the oldest session, which belongs to the cluster's own mount.
     let Some(cluster) = Cluster::small() else { return };
     let dead = Mount::start(&cluster, "dead", &["--lease", "2"]);
     let living = Mount::start(&cluster, "living", &[]);
@@ -57,7 +57,7 @@ fn the_recovery_of_a_mount_does_not_repeat_its_removal_of_a_name() {
 fn a_mount_that_was_paused_for_longer_than_its_lease_changes_nothing() {
     let Some((cluster, [paused, living])) = with_short_lease() else { return };
     fs::write(living.join("file"), "before").expect("written");
-    // This change is only in the memory of the first mount when it is paused.
+    // This change exists only in the first mount's memory when it is paused.
     fs::write(paused.join("file"), "late").expect("written");
     cluster.signal("mount 1", Signal::STOP);
     fs::write(living.join("file"), "after").expect("the lock is free after the lease");
@@ -82,7 +82,7 @@ fn programs_can_read_while_their_mount_loses_its_session() {
     };
     fs::write(living.join("file"), "").expect("written");
     std::thread::scope(|scope| {
-        // These writes force the paused mount to ask the store again and again.
+        // These writes force the paused mount to keep querying the store.
         scope.spawn(|| repeat(&|| fs::write(living.join("file"), "text").expect("written")));
         for _ in 0..4 {
             scope.spawn(|| repeat(&|| drop(fs::read(paused.join("file")).expect("read"))));
@@ -130,7 +130,7 @@ fn a_call_that_a_crash_of_the_store_interrupts_leaves_no_raw_line_in_the_log() {
     synced.join().expect("it ends").expect("synced");
     let log = fs::read_to_string(cluster.dir().join("mount-1.log")).expect("read");
     assert!(!log.contains("RPC{") && !log.contains("tarpc"), "{log}");
-    // The mount needs the store to stop.
+    // The mount needs the store in order to stop.
     drop(cluster);
 }
 

@@ -1,6 +1,6 @@
 //! Damage on one member, last copies, and copies of a whole store.
 //!
-//! `YFS_FLIPS=N` sets the number of random flips in the files of members.
+//! `YFS_FLIPS=N` sets the number of random bit flips in the members' files.
 
 use std::fs::{self, File, Permissions};
 use std::io::{BufRead, BufReader};
@@ -24,11 +24,11 @@ use crate::space::random_bytes;
 
 /// Size of the smallest file that has an extent.
 pub(crate) const FILE_BYTES: u64 = 64 << 10;
-/// Time for which an unused extent stays.
+/// How long an unused extent is kept.
 const DELAY: Duration = Duration::from_secs(10);
 pub(crate) const ONE: [&str; 4] = ["--replicas", "1", "--mounts", "1"];
 
-/// Stores files with one extent each. Name and contents follow from the number.
+/// Stores files with one extent each. Their names and contents are derived from the number.
 pub(crate) fn write(dir: &Path, numbers: Range<u64>) {
     for number in numbers {
         fs::write(dir.join(number.to_string()), random_bytes(number, FILE_BYTES)).expect("written");
@@ -57,7 +57,7 @@ pub(crate) fn flip_inner_keys(path: &Path, prefix: &[u8]) {
     offsets.into_iter().for_each(|offset| flip(path, 8 * offset));
 }
 
-/// For each inner page, the offset of the middle one of the keys with this prefix.
+/// For each inner page, finds the offset of the middle key among those with this prefix.
 fn inner_keys(database: &[u8], prefix: &[u8]) -> Vec<usize> {
     let key = |(number, page): (usize, &[u8])| {
         let count = usize::from(page[2]);
@@ -79,13 +79,13 @@ fn log(cluster: &Cluster, id: usize) -> String {
     fs::read_to_string(cluster.dir().join(format!("store-{id}.log"))).expect("read")
 }
 
-/// Waits until the database of a member has an inner page with such a key.
+/// Waits until a member's database has an inner page with such a key.
 fn wait_for_checkpoint(cluster: &Cluster, id: usize, prefix: &[u8]) {
     let path = cluster.dir().join(format!("store-{id}/state.redb"));
     wait_until("a checkpoint", || fs::read(&path).is_ok_and(|bytes| !inner_keys(&bytes, prefix).is_empty()));
 }
 
-/// Starts a store with one member on a bucket, if that is possible.
+/// Starts a single-member store with a bucket, if possible.
 fn with_bucket() -> Option<(Cluster, Arc<S3Server>)> {
     let server = bucket::can_run().then(bucket::running_server)?;
     let endpoint = server.endpoint();
@@ -181,7 +181,7 @@ fn a_member_with_the_last_copy_is_given_up_only_with_a_flag() {
     let mut remove = yfs_command();
     remove.args(["members", "remove", "3", "--store", cluster.addresses().0]).stderr(Stdio::piped());
     let mut remove = Process(remove.spawn().expect("yfs starts"));
-    // It waits or refuses, depending on whether the members have compared their extents since.
+    // The command either waits or refuses, depending on whether the members have compared their extents since then.
     let mut lines = BufReader::new(remove.0.stderr.take().expect("a pipe")).lines().map_while(Result::ok);
     assert!(lines.any(|line| line.contains("waiting for member") || line.contains("no other running member")));
     drop(remove);
@@ -222,7 +222,7 @@ fn a_member_that_starts_from_an_old_copy_of_its_directory_catches_up() {
     cluster.kill_member(3);
     assert!(Command::new("cp").arg("-a").args([&used, &copy]).status().expect("cp runs").success());
     write(&cluster.mount(1), 2..4);
-    // The member copies the new extents only after it has executed their records.
+    // The member only copies the new extents after it has executed their records.
     let member = cluster.start_member(3);
     wait_until("the member has the extents", || cluster.extents(3).len() == 4);
     drop(member);
@@ -254,7 +254,7 @@ fn an_old_copy_of_a_store_neither_overwrites_nor_deletes_the_objects_of_the_orig
     cluster.crash_and_restart(swap);
     fs::remove_file(cluster.mount(1).join("0")).expect("removed");
     write(&cluster.mount(1), 5..7);
-    // The end of the mount starts a listing of the bucket, and so does the restart.
+    // Stopping the mount triggers a listing of the bucket, and so does the restart.
     cluster.crash_and_restart(|_| {});
     sleep(DELAY + DELAY / 2);
     assert_has(&cluster.mount(1), [1, 5, 6]);
@@ -262,7 +262,7 @@ fn an_old_copy_of_a_store_neither_overwrites_nor_deletes_the_objects_of_the_orig
     assert_has(&cluster.mount(1), 0..5);
     assert!(cluster.ask(&["check", "--data"]).contains("two copies of this store"));
 
-    // The operator gives up the copy. Other tests use the same server, but only this one has such a note.
+    // The operator retires the copy. Other tests use the same server, but only this one has such a note.
     let objects = bucket::Objects::of(&server);
     let note = objects.names().into_iter().find(|name| name.ends_with("/shared")).expect("the note");
     let directory = note.strip_suffix("shared").expect("a directory");
@@ -272,7 +272,7 @@ fn an_old_copy_of_a_store_neither_overwrites_nor_deletes_the_objects_of_the_orig
     assert_has(&cluster.mount(1), 0..5);
 }
 
-/// Flips a bit in a part of a member's files that is not empty. Returns the place.
+/// Flips a bit in a non-empty part of a member's files, and returns its location.
 fn flip_anywhere(dir: &Path, random: &mut Pcg64) -> String {
     let list = |dir: &Path| {
         let mut paths: Vec<_> = fs::read_dir(dir).expect("listed").flatten().map(|file| file.path()).collect();
@@ -290,7 +290,7 @@ fn flip_anywhere(dir: &Path, random: &mut Pcg64) -> String {
         let is_wanted = |page: &[u8]| if wants_inner { page[0] == 2 } else { page != &[0; 4096][..page.len()] };
         let pages: Vec<_> = bytes.chunks(4096).enumerate().filter(|(_, page)| is_wanted(page)).collect();
         if !pages.is_empty() {
-            // Most inner pages are free, so each of them gets a flip.
+            // Most inner pages are free, so flip a bit in every one of them.
             let one = random.random_range(0..pages.len());
             let bits = (if wants_inner { &pages[..] } else { &pages[one..=one] }).iter().map(|(number, page)| {
                 let used = page.iter().rposition(|byte| ![0, 0xff].contains(byte)).unwrap_or(0) + 1;
@@ -303,7 +303,7 @@ fn flip_anywhere(dir: &Path, random: &mut Pcg64) -> String {
     }
 }
 
-/// Starts a member, and does what the manual says if it stops. Returns when all members have all data.
+/// Starts a member, and follows the manual's instructions if it stops. Returns once all members have all the data.
 fn start_and_repair(cluster: &Cluster, id: usize) -> Process {
     let mut member = cluster.start_member(id);
     let dir = cluster.dir().join(format!("store-{id}"));
@@ -348,7 +348,7 @@ fn random_flips_in_the_files_of_one_member_lose_nothing() {
         members[id - 1].take().map_or_else(|| cluster.kill_member(id), drop);
         eprintln!("seed {seed}: {}", flip_anywhere(&cluster.dir().join(format!("store-{id}")), random));
         members[id - 1] = Some(start_and_repair(&cluster, id));
-        // A change by the other mount empties the reader's cache of that file.
+        // A change by the other mount invalidates the reader's cache for that file.
         for number in 0..FILES {
             fs::set_permissions(writer.join(number.to_string()), Permissions::from_mode(0o600)).expect("changed");
         }

@@ -1,4 +1,4 @@
-//! The databases of the members: the upgrade of an older store, and members that have to copy.
+//! The members' databases: upgrading an older store, and members that have to fetch a copy.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -11,13 +11,13 @@ use rustix::process::Signal;
 
 use crate::cluster::{Cluster, Process, can_mount, wait_until, yfs_command};
 
-/// A store that commit 51de296 has written: a snapshot, and log entries after it.
+/// A store written by commit 51de296, with a snapshot followed by log entries.
 pub(crate) fn old_store() -> Option<Cluster> {
     can_mount()
         .then(|| Cluster::start_in(unpack("store-51de296"), &["--replicas", "1", "--mounts", "1", "--lease", "1"]))
 }
 
-/// A directory with the contents of a fixture. All fixtures have the files of [`assert_has_old_files`].
+/// Unpacks a fixture into a directory. All fixtures contain the files that [`assert_has_old_files`] expects.
 pub(crate) fn unpack(name: &str) -> tempfile::TempDir {
     let dir = tempfile::tempdir().expect("a directory");
     let fixture = format!("{}/tests/fixtures/{name}.tar.xz", env!("CARGO_MANIFEST_DIR"));
@@ -26,7 +26,7 @@ pub(crate) fn unpack(name: &str) -> tempfile::TempDir {
     dir
 }
 
-/// What `yes` prints.
+/// The same output as `yes`.
 pub(crate) fn repeated(line: &str, length: usize) -> Vec<u8> {
     format!("{line}\n").bytes().cycle().take(length).collect()
 }
@@ -63,7 +63,7 @@ fn write_files(dir: &Path, count: usize) {
     for number in 0..count {
         fs::write(dir.join(number.to_string()), repeated(&number.to_string(), 12 << 10)).expect("written");
     }
-    // This also stores all earlier changes. `fsync` of the directory would not cover the data of the last file.
+    // This also stores all earlier changes. An `fsync` of the directory would not cover the last file's data.
     File::open(dir.join((count - 1).to_string())).and_then(|file| file.sync_all()).expect("stored");
 }
 
@@ -80,7 +80,7 @@ fn a_store_of_51de296_opens_and_survives_a_stop_during_its_upgrade() {
     assert_has_old_files(&cluster);
     assert_eq!(cluster.status()["format"], 1);
     let database = cluster.dir().join("store-1/state.redb");
-    // A directory in the place of the first checkpoint stops the member before it has a database or a marker.
+    // A directory at the first checkpoint's path stops the member before it has a database or a marker.
     let first = database.with_extension("first");
     cluster.signal("mount 1", Signal::KILL);
     cluster.kill_member(1);
@@ -94,7 +94,7 @@ fn a_store_of_51de296_opens_and_survives_a_stop_during_its_upgrade() {
     fs::remove_dir(&first).expect("removed");
     let [dir, saved] = ["store-1", "saved"].map(|name| cluster.dir().join(name));
     fs::rename(&dir, &saved).expect("moved");
-    // The command is only in the log. The first checkpoint is half written.
+    // The command exists only in the log, and the first checkpoint is half written.
     let steps: [&dyn Fn(); 2] = [&|| {}, &|| fs::write(&first, [7; 9000]).expect("written")];
     for step in steps {
         drop(fs::remove_dir_all(&dir));
@@ -106,7 +106,7 @@ fn a_store_of_51de296_opens_and_survives_a_stop_during_its_upgrade() {
     }
     cluster.crash_and_restart(|_| {});
     upgrade(&cluster);
-    // After these files, the member releases the log with the upgrade.
+    // After these files, the member releases the part of the log that contains the upgrade.
     write_files(&cluster.mount(1).join("new"), 150);
     cluster.crash_and_restart(|_| {});
     assert_has_old_files(&cluster);
@@ -170,7 +170,7 @@ fn after_a_rolling_restart_a_member_that_is_slightly_behind_copies_no_database()
         member
     };
 
-    // The members take their first snapshot after a sixth of the log, which is about 440 files. On a slow host, it is
+    // The members take their first snapshot after a sixth of the log, which is about 440 files. On a slow host it takes
     // fewer, because the mount writes more and smaller records.
     write_files(&cluster.mount(1).join("known"), 250);
     cluster.kill_member(3);
@@ -218,7 +218,7 @@ fn members_that_are_behind_or_lack_their_database_copy_it_under_load() {
         is_over.store(true, Ordering::Relaxed);
         load.join().expect("no write fails")
     });
-    // The other members lose their databases, one after the other. In the end, all data has come from member 3.
+    // The other members lose their databases one after the other, so in the end, all data has come from member 3.
     for id in [2, 1] {
         cluster.kill_member(id.into());
         write_files(&one.join(format!("without-{id}")), 5);

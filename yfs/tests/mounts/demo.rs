@@ -1,4 +1,4 @@
-//! The command with which the README shows yfs.
+//! The yfs demo command from the README.
 
 use std::process::Command;
 

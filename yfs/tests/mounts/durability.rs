@@ -13,11 +13,11 @@ use crate::cluster::{Cluster, Mount, program, wait_until};
 
 const TEXT: &[u8] = b"durable";
 
-/// A name, options of the mount, and a function that gets the path of a file on that mount and on another.
+/// A name, mount options, and a function that receives a file's path on that mount and on another one.
 type Case<'a> = (&'a str, &'a [&'a str], &'a (dyn Fn(&Path, &Path) + Sync));
 
-/// For each case, starts a mount with the case's options, lets the case write the file `file`, and
-/// kills the mount. The file must survive.
+/// For each case, starts a mount with the case's options, has the case write to `file`, and kills the mount. The file
+/// must survive.
 fn survives_a_kill(cases: &[Case<'_>]) {
     let Some(cluster) = Cluster::small() else { return };
     let (cluster, living) = (&cluster, &cluster.mount(1));
@@ -133,7 +133,7 @@ fn with_errors_continue_a_loss_is_reported_once_to_each_open_file() {
     intact.sync_all().expect("this file has lost nothing");
 }
 
-/// The script runs in a mount namespace of its own, where the helpers are installed.
+/// The script runs in its own mount namespace, where the helpers are installed.
 #[test]
 fn umount_returns_when_the_changes_are_stored() {
     let Some(cluster) = Cluster::small() else { return };
@@ -145,7 +145,7 @@ fn umount_returns_when_the_changes_are_stored() {
     let (store, locks) = cluster.addresses();
     let link = crate::link::Link::to(store);
     link.set_delay_ms(200);
-    // The script kills the mount, as a power failure would. The slow link keeps it from finishing before.
+    // The script kills the mount, as a power failure would. The slow link keeps the mount from finishing first.
     let script = r#"
         mount --bind "$1" /sbin; mount -t tmpfs none /run
         mount -t yfs -o "lease=3,log=$1/log" "$2" "$3"

@@ -1,4 +1,4 @@
-//! Locks of `flock` and `fcntl` between mounts, and across the sessions of one mount.
+//! `flock` and `fcntl` locks between mounts, and across one mount's sessions.
 
 use std::fs::{self, File};
 use std::io::Read;
@@ -77,7 +77,7 @@ fn a_waiting_writer_blocks_no_reader_for_ever_and_leaves_no_trace_when_it_gives_
     });
 }
 
-/// Starts a process that waits for an exclusive lock on a file, and returns when it is in that call.
+/// Starts a process that waits for an exclusive lock on a file, and returns once it is blocked in that call.
 fn start_waiting_writer(path: &Path) -> Process {
     let writer = Process(Command::new("flock").arg(path).arg("true").spawn().expect("started"));
     let call = format!("/proc/{}/syscall", writer.0.id());
@@ -98,7 +98,7 @@ fn a_reader_with_a_timeout_or_a_timer_passes_a_writer_that_another_reader_blocks
         let reader = Command::new("flock").args(["--shared", "--wait", "1"]).arg(&path).arg("true").status();
         assert_eq!(reader.expect("flock runs").code(), Some(0));
 
-        // Python repeats the call after each signal.
+        // Python retries the call after each signal.
         let timer = "import signal; signal.signal(signal.SIGALRM, lambda *_: None); signal.setitimer(0, 0.2, 0.2)";
         let line = format!("{timer}; file = open({path:?}); fcntl.flock(file, fcntl.LOCK_SH); file.close()");
         let reader = std::thread::spawn(move || python.run(&line));
@@ -152,7 +152,7 @@ fn a_write_lock_ends_if_a_change_of_another_file_under_it_is_lost() {
     assert_eq!(fcntl_lock(&database, FlockOperation::Unlock), Err(Errno::IO));
 }
 
-/// Cuts a mount off, lets it lose a change of the file `bait`, and waits for its return.
+/// Cuts a mount off, makes it lose a change to the file `bait`, and waits for it to reconnect.
 fn lose_other_file(cluster: &Cluster, mount: &Mount, meanwhile: impl FnOnce(&Path)) {
     let bait = open(&mount.dir.join("bait"));
     bait.write_all_at(b"stored", 0).and_then(|()| bait.sync_all()).expect("stored");
@@ -192,7 +192,7 @@ fn a_job_that_has_lost_its_flock_cannot_overwrite_the_work_of_the_next_holder() 
         job.0.stdout.as_mut().expect("a pipe").read_exact(&mut [0]).expect("it has read the counter");
         job
     };
-    // Waiting for a job closes its input, so it continues.
+    // Waiting for a job closes its input, which lets it continue.
     let succeeds = |mut job: Process| job.0.wait().expect("it ends").success();
     let own = mount.dir.join("own");
     fs::write(own.join("counter"), "0\n").expect("written");
@@ -218,7 +218,7 @@ fn a_lost_flock_is_listed_until_it_is_unlocked_or_acknowledged() {
     [&taken, &removed].into_iter().try_for_each(try_lock).expect("locked");
     sync(&mount);
     outlast_lease(&cluster, &mount, |other| {
-        // The removal alone would end the lock only once the kernel forgets the inode, which it does in the background.
+        // The removal alone would only end the lock once the kernel forgets the inode, which it does in the background.
         ["taken", "removed"].into_iter().for_each(|name| take_lock(&other.join(name)));
         fs::remove_file(other.join("removed")).and_then(|()| File::open(other)?.sync_all()).expect("removed");
     });
@@ -233,8 +233,8 @@ fn a_lost_flock_is_listed_until_it_is_unlocked_or_acknowledged() {
     assert_eq!(code(taken.write_at(b"x", 0)), Some(libc::EIO));
 }
 
-/// Locks `own/lockfile` and runs `before`. Then runs `meanwhile` on another mount's path of it, during an outage.
-/// Checks that the lock has ended, and that the mount accepts changes after `after`.
+/// Locks `own/lockfile` and runs `before`. Then, during an outage, runs `meanwhile` with that file's path on another
+/// mount. Checks that the lock is lost, and that the mount accepts changes once `after` has run.
 fn assert_writable_after_lost_flock(
     lock: FlockOperation,
     before: impl FnOnce(&Path),
@@ -364,7 +364,7 @@ fn a_process_whose_write_lock_has_ended_cannot_overwrite_other_files_of_the_next
     assert_eq!([&wal, &own].map(|file| code(file.write_at(b"late", 0))), [Some(libc::EIO); 2]);
 }
 
-/// Lets another mount take the locks of `fcntl` on the file `database` from a mount, and waits for its return.
+/// Has another mount take over a mount's `fcntl` locks on the file `database`, and waits for the mount to reconnect.
 fn lose_database(cluster: &Cluster, mount: &Mount) {
     sync(mount);
     outlast_lease(cluster, mount, |other| {
@@ -376,7 +376,7 @@ fn lose_database(cluster: &Cluster, mount: &Mount) {
 #[test]
 fn a_process_whose_write_lock_has_ended_can_use_no_file_until_it_closes_the_locked_one() {
     const USES: [&str; 12] = [
-        // DuckDB commits to a new file, and does not use the locked one for that.
+        // DuckDB commits to a new file, without using the locked one.
         "os.close(os.open('database.wal', os.O_WRONLY | os.O_CREAT))",
         "os.close(os.open('own/log', os.O_RDONLY))",
         "os.write(log, b'late')",
@@ -409,7 +409,7 @@ fn a_process_whose_write_lock_has_ended_can_use_no_file_until_it_closes_the_lock
         assert!(mount.log().contains("cannot access any file on this mount until it closes /database"));
         fs::write(mount.dir.join("own/log"), "text").expect("another process is not affected");
         assert_eq!(python.run("os.stat('own/log'); fcntl.lockf(other, fcntl.LOCK_UN); os.close(other)"), 0);
-        // Neither an unlock nor the exit of a child that has inherited the descriptor ends this.
+        // Neither an unlock nor the exit of a child that inherited the descriptor lifts the bar.
         assert_eq!(python.run("fcntl.lockf(database, fcntl.LOCK_UN)"), libc::EIO);
         assert_eq!(python.run("os.waitpid(os.fork() or os._exit(0), 0)"), 0);
         assert_eq!(python.run(USES[0]), libc::EIO);
@@ -425,7 +425,7 @@ fn a_process_whose_ended_lock_was_no_write_lock_of_fcntl_can_use_other_files() {
     let mount = start(&cluster, &["--errors", "continue"]);
     let [downgraded, unlocked, whole] = [(); 3].map(|()| open(&mount.dir.join("database")));
     set_lock(&downgraded, libc::F_WRLCK, 0, 1).and_then(|()| set_lock(&downgraded, libc::F_RDLCK, 0, 1)).expect("set");
-    // An idle program of SQLite in WAL mode keeps a read lock, and has had write locks beside it.
+    // An idle SQLite process in WAL mode keeps a read lock, and has previously held write locks next to it.
     for (kind, byte) in [(libc::F_RDLCK, 1), (libc::F_WRLCK, 2), (libc::F_UNLCK, 2)] {
         set_lock(&unlocked, kind, byte, 1).expect("set");
     }
@@ -451,7 +451,7 @@ fn pages_without_a_lock_outlast_a_session_unless_another_mount_has_changed_their
     assert_eq!(["kept", "changed"].map(|name| fs::read(cluster.mount(1).join(name)).expect("read")), [[1, 0], [0, 2]]);
 }
 
-/// Starts a program that has the new file `path` open as `file`, and has changed it through the mapping `pages`.
+/// Starts a process that has the new file `path` open as `file`, and has changed it through the mapping `pages`.
 fn map(path: &Path) -> Option<Python> {
     let mut python = Python::start()?;
     fs::write(path, [0; 2]).expect("written");
@@ -494,10 +494,10 @@ fn a_waiter_whose_mount_cannot_store_changes_does_not_keep_a_free_lock() {
     // The test also passes if the wait is not stored yet, or if the unconfirmed write has not stopped the waiter yet.
     std::thread::sleep(Duration::from_secs(1));
     sync(&mount);
-    // After this use, the mount can give up the inode without storing a change.
+    // After this access, the mount can give up the inode without storing a change.
     try_lock(&open(&cluster.mount(1).join("file"))).expect_err("in use");
     std::thread::sleep(Duration::from_millis(500));
-    // The member loses its directory during this upload, and refuses it.
+    // The member loses its directory during this upload, and rejects it.
     mount.link.set_rate(2000);
     own.write_all_at(&vec![1; 512 << 10], 0).expect("written");
     let [extents, away] = ["store-1/extents", "away"].map(|name| cluster.dir().join(name));
@@ -517,7 +517,7 @@ fn pages_do_not_overwrite_a_rival_that_took_their_file_before_the_session_ended(
     let mount = start(&cluster, &[]);
     let Some(mut python) = map(&mount.dir.join("file")) else { return };
     let rival = open(&cluster.mount(1).join("file"));
-    // After this write, the store knows that the file is open, so the mount can give it up during the cut.
+    // After this write, the store knows that the file is open, so the mount can give it up while it is cut off.
     rival.write_all_at(&[0], 1).expect("written");
     assert_eq!(python.run("pages.flush(); pages[0] = 3"), 0);
     sync(&mount);
@@ -552,7 +552,7 @@ fn the_write_back_of_a_locked_file_outlasts_the_timeout_without_a_grace() {
     assert_eq!(python.run("fcntl.flock(file, fcntl.LOCK_EX)"), 0);
     sync(&mount);
     mount.link.set_cut(true);
-    // This unconfirmed change soon lets further ones wait.
+    // This unconfirmed change soon makes further changes block.
     fs::write(mount.dir.join("other"), "").expect("created");
     std::thread::sleep(Duration::from_secs(4));
     let flush = std::thread::spawn(move || python.run("pages.flush()"));
@@ -567,11 +567,11 @@ fn connect(dir: &Path, name: &str) -> String {
     format!("db = sqlite3.connect({:?}, isolation_level=None)", dir.join("own").join(name))
 }
 
-/// For each journal mode, cuts off an idle program and one in a transaction. Each has confirmed the row 1, and then
-/// adds the row 2. A rival adds the row 4.
+/// For each journal mode, cuts off one idle process and one that is in a transaction. Each has confirmed row 1, and
+/// then adds row 2. A rival adds row 4.
 fn cut_off_sqlite(has_rival: bool) {
     let Some(cluster) = Cluster::small() else { return };
-    // The loss of one program must not stop the commits of the others.
+    // One process's loss must not stop the others from committing.
     let mount = start(&cluster, &["--errors", "continue"]);
     let (Some(mut other), mut programs) = (Python::start(), Vec::new()) else { return };
     let begin = "db.execute('begin'); db.execute('insert into t values (2)')";

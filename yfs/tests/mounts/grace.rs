@@ -1,4 +1,4 @@
-//! Operations wait for an outage, and their processes can be stopped.
+//! Operations wait out an outage, and their processes can still be stopped.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::cluster::{Cluster, Mount, Process, wait_until};
 
-/// A mount with a grace period that is cut off from the store. It has not cached the file `file`.
+/// Starts a mount with a grace period, and cuts it off from the store. It has not cached `file`.
 fn cut_off(cluster: &Cluster) -> Mount {
     let mount = Mount::start(cluster, "waiting", &["--outage-grace", "10m"]);
     fs::write(cluster.mount(1).join("file"), "text").expect("written");
@@ -18,12 +18,13 @@ fn cut_off(cluster: &Cluster) -> Mount {
     mount
 }
 
-/// Starts a script in a shell that handles SIGUSR1, and returns when it waits for the mount. `$1` is the directory of the mount.
+/// Starts a script in a shell that handles SIGUSR1, and returns once it is waiting for the mount. `$1` is the mount's
+/// directory.
 fn waiting(mount: &Mount, script: &str) -> Process {
     let mut shell = Command::new("sh");
     shell.args(["-c", &format!("trap : USR1; echo; {script}"), "sh"]).arg(&mount.dir);
     let mut process = Process(shell.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("sh starts"));
-    // Before this line, the process can wait for the files that it has inherited from other tests.
+    // Before this line, the process may be waiting on files that it inherited from other tests.
     process.0.stdout.as_mut().expect("it is piped").read_exact(&mut [0]).expect("a line");
     let place = || fs::read_to_string(format!("/proc/{}/wchan", process.0.id())).unwrap_or_default();
     wait_until("the process waits", || ["request_wait_answer", "fuse"].iter().any(|name| place().contains(name)));

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 /// A relay to one server.
 pub(crate) struct Link {
-    /// Where it listens.
+    /// The address that it listens on.
     pub(crate) address: String,
     state: Arc<State>,
 }
@@ -18,13 +18,13 @@ struct State {
     server: Mutex<String>,
     is_cut: AtomicBool,
     is_dropped: AtomicBool,
-    /// Delay of the server's data in ms.
+    /// Delay applied to the server's data, in ms.
     delay_ms: AtomicU64,
-    /// The link is cut after this many further bytes. 0 for no limit.
+    /// The link is cut after this many more bytes. 0 means no limit.
     bytes_left: AtomicU64,
-    /// Rate of each direction in kbit/s, for all connections together. 0 for no limit.
+    /// Rate limit for each direction in kbit/s, shared by all connections. 0 means no limit.
     kbit_per_second: AtomicU64,
-    /// For each direction, the time at which it has carried the data so far.
+    /// For each direction, the time at which it will have finished carrying the data so far.
     busy_until: Mutex<[Option<Instant>; 2]>,
 }
 
@@ -47,17 +47,17 @@ impl Link {
         link
     }
 
-    /// Leads new connections to another server.
+    /// Directs new connections to another server.
     pub(crate) fn redirect(&self, server: &str) {
         server.clone_into(&mut self.state.server.lock().expect("not poisoned"));
     }
 
-    /// While the link is cut, each connection that carries data is closed.
+    /// While the link is cut, any connection that carries data is closed.
     pub(crate) fn set_cut(&self, is_cut: bool) {
         self.state.is_cut.store(is_cut, Ordering::SeqCst);
     }
 
-    /// Cuts the link when it has carried this many further bytes.
+    /// Cuts the link once it has carried this many more bytes.
     pub(crate) fn cut_after(&self, bytes: u64) {
         self.state.bytes_left.store(bytes, Ordering::SeqCst);
     }
@@ -66,12 +66,12 @@ impl Link {
         self.state.is_cut.load(Ordering::SeqCst)
     }
 
-    /// Limits the rate of each direction. The relay's buffers still take data at once, as those of a proxy do.
+    /// Limits the rate in each direction. The relay's buffers still accept data immediately, as a proxy's do.
     pub(crate) fn set_rate(&self, kbit_per_second: u64) {
         self.state.kbit_per_second.store(kbit_per_second, Ordering::SeqCst);
     }
 
-    /// Delays each answer of the server.
+    /// Delays every response from the server.
     pub(crate) fn set_delay_ms(&self, delay_ms: u64) {
         self.state.delay_ms.store(delay_ms, Ordering::SeqCst);
     }
@@ -87,7 +87,7 @@ impl Drop for Link {
 fn relay(mut from: TcpStream, mut to: TcpStream, is_answer: bool, state: &State) {
     drop(to.set_nodelay(true));
     let mut buffer = vec![0; 1 << 16];
-    // The first data is the welcome, for which the server needs no disk.
+    // The first data is the welcome message, for which the server needs no disk I/O.
     let mut is_delayed = false;
     while let Ok(length @ 1..) = from.read(&mut buffer) {
         if is_delayed {

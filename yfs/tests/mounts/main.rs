@@ -1,8 +1,8 @@
 //! Tests with real mounts: `yfs dev` starts lock servers, a store and two mounts.
 //!
-//! `YFS_TEST_MOUNTS=DIR:DIR` runs the tests of `coherence` on two other directories. On two bindfs
-//! mounts of one directory they must fail. `YFS_TEST_PROGRAM=FILE` tests another build of `yfs`.
-//! `YFS_TEST_BUCKET=1` keeps the extents of all tests in a bucket. It needs `weed` in `PATH`.
+//! `YFS_TEST_MOUNTS=DIR:DIR` runs the `coherence` tests on two other directories. They must fail on two bindfs mounts
+//! of the same directory. `YFS_TEST_PROGRAM=FILE` tests another build of `yfs`. `YFS_TEST_BUCKET=1` makes all tests
+//! keep their extents in a bucket, which requires `weed` in `PATH`.
 
 mod backups;
 mod boot;

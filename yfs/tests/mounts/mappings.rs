@@ -19,7 +19,7 @@ def ofd(file, kind): fcntl(file, F_OFD_SETLKW, struct.pack('hhqqq', kind, 0, 0, 
 other = reopen()
 ";
 
-/// Starts a process on each mount, with a counter of 0.
+/// Starts a process on each mount, with the counter at 0.
 fn start_counters(mounts: &[PathBuf; 2]) -> Option<[Python; 2]> {
     fs::write(mounts[0].join("data"), [0; 8])
         .and_then(|()| fs::write(mounts[0].join("lockfile"), ""))
@@ -31,7 +31,7 @@ fn start_counters(mounts: &[PathBuf; 2]) -> Option<[Python; 2]> {
     Some(processes)
 }
 
-/// For each line, lets two mounts run it repeatedly at the same time. Each run must add 1 to the counter.
+/// For each line, has two mounts run it repeatedly and concurrently. Each run must add 1 to the counter.
 fn assert_no_lost_update(test: &str, turns: &[&str]) {
     const TURNS: u64 = 9;
     with_mounts(test, |mounts| {

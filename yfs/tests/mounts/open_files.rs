@@ -13,7 +13,7 @@ use test_size::short_or_long;
 use crate::cluster::wait_until;
 use crate::coherence::{at_once, with_mounts};
 
-/// Sets a lock that belongs to the open file, without waiting. A length of 0 stands for the rest.
+/// Sets a lock that belongs to the open file, without waiting. A length of 0 means the rest of the file.
 pub(crate) fn set_lock(file: &File, kind: i32, start: i64, length: i64) -> Result<(), Errno> {
     let set = nix::fcntl::fcntl(file, nix::fcntl::F_OFD_SETLK(&range(kind, start, length)));
     set.map(drop).map_err(|error| Errno::from_raw_os_error(error as i32))
@@ -65,7 +65,7 @@ fn a_file_that_is_replaced_again_and_again_can_always_be_opened() {
     with_mounts("replaced", |mounts| {
         let [new, file] = ["new", "file"].map(|name| mounts[0].join(name));
         fs::write(&file, "text").expect("written");
-        // A descriptor of `O_PATH` is like a lookup whose open has not arrived yet.
+        // An `O_PATH` descriptor is like a lookup whose open has not arrived yet.
         for mount in &mounts {
             let path = rustix::fs::open(mount.join("file"), OFlags::PATH | OFlags::CLOEXEC, Mode::empty());
             let path = File::from(path.expect("found"));

@@ -1,4 +1,4 @@
-//! Changes of the members, backup and restore.
+//! Membership changes, backup and restore.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -37,7 +37,7 @@ fn all_members_are_exchanged_while_the_file_system_is_mounted() {
     };
     let change = |store: &str, arguments: &[&str], expected: &str| {
         let members = [&["members"], arguments].concat();
-        // A change waits for the one before it.
+        // A change has to wait for the previous one.
         wait_until(expected, || {
             Some(ask(store, &members)).inspect(|line| eprint!("{line}")).is_some_and(|line| line.contains(expected))
         });
@@ -105,7 +105,7 @@ fn a_backup_under_load_is_restored_with_the_files_of_one_moment() {
     assert!(cluster.ask(&["backup", &cluster.dir().to_string_lossy()]).contains("is not empty"));
     let is_over = AtomicBool::new(false);
     let lines = std::thread::scope(|scope| {
-        // At each moment, the lowest number is a complete file.
+        // At any moment, the file with the lowest number is complete.
         scope.spawn(|| {
             for number in (1..200).take_while(|_| !is_over.load(Ordering::Relaxed)) {
                 store(&root.join(number.to_string()), &random_bytes(number, SIZE)).expect("stored");
@@ -137,7 +137,7 @@ fn a_backup_under_load_is_restored_with_the_files_of_one_moment() {
     };
     let line = restore("store-1");
     assert!(line.starts_with("restored "), "{line}");
-    // The restored store takes the place of the old one, whose mount still runs.
+    // The restored store replaces the old one, whose mount is still running.
     let open = File::create(root.join("late")).expect("created");
     cluster.kill_member(1);
     let member = cluster.dir().join("store-1");
@@ -172,7 +172,7 @@ fn a_store_with_a_witness_keeps_format_1_and_the_witness_deletes_unused_extents(
     if !can_mount() {
         return;
     }
-    // Only the lock server of this cluster is used.
+    // Only this cluster's lock server is used.
     let cluster = Cluster::without_bucket(&["--replicas", "1", "--mounts", "1"]);
     let [a, b, c] = [(); 3].map(|()| new_address(&cluster));
     let _members = [4, 5, 6].map(|id| cluster.start_member_of(id, &format!("4={a},5={b},6={c}/witness")));

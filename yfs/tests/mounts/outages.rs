@@ -70,7 +70,7 @@ fn a_mount_that_is_stopped_without_the_store_is_recovered() {
     let [holder, waiter] = [&stopped.dir, &cluster.mount(1)].map(|dir| open(&dir.join("file")));
     flock(&holder, FlockOperation::LockExclusive).expect("locked");
     assert_eq!(flock(&waiter, FlockOperation::NonBlockingLockExclusive), Err(Errno::AGAIN));
-    // The lock of the inode returns to the holder's mount, so that its close needs no request.
+    // The inode's lock returns to the holder's mount, so that its close needs no request.
     flock(&holder, FlockOperation::LockExclusive).and_then(|()| rustix::fs::fsync(&holder)).expect("synced");
     stopped.link.set_cut(true);
     drop(holder);
@@ -92,7 +92,7 @@ fn unlocks_cannot_split_a_lock_into_more_ranges_than_the_store_accepts() {
     });
 }
 
-/// A file system in memory, which is unmounted when this value is dropped.
+/// An in-memory file system, which is unmounted on drop.
 struct Disk(PathBuf);
 
 impl Drop for Disk {

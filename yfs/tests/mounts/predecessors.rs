@@ -1,4 +1,4 @@
-//! Processes that held file locks on a mount that has ended, and reach the next mount at the same directory.
+//! Processes that held file locks on a dead mount, and then reach the next mount at the same directory.
 
 use std::fs;
 use std::io::Read;
@@ -23,7 +23,7 @@ fn crash_and_mount(cluster: &Cluster, mount: Mount, arguments: &[&str]) -> Mount
     start(cluster, arguments)
 }
 
-/// Starts a job under `flock` that has read the counter. It adds `amount` when its input is closed.
+/// Starts a job under `flock` that reads the counter, and adds `amount` once its input is closed.
 fn start_job(dir: &Path, amount: u32) -> Process {
     let script = format!("count=$(cat $0/counter); echo; read line; echo $((count + {amount})) > $0/counter");
     let mut command = Command::new("flock");
@@ -46,7 +46,7 @@ fn start_holder(dir: &Path, line: &str) -> Option<Python> {
     Some(python)
 }
 
-/// Changes a file by its path.
+/// Changes a file through its path.
 const WRITE: &str = "os.close(os.open(path + '.data', os.O_WRONLY | os.O_CREAT | os.O_TRUNC))";
 
 fn change(mount: &Mount) -> Option<i32> {
@@ -64,7 +64,7 @@ fn a_job_under_flock_cannot_overwrite_the_next_holder_after_its_mount_was_killed
         mount.signal(signal);
         mount.process.wait().expect("it ends");
         drop(mount);
-        // The loss also outlasts a mount in between.
+        // The loss also survives an intermediate mount.
         drop(start(&cluster, &[]));
         let mount = start(&cluster, &[]);
 

@@ -1,4 +1,4 @@
-//! A second process for mappings and databases. A failed access to a mapping kills its process.
+//! A separate process for mappings and databases, because a failed access to a mapping kills the process.
 
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::process::{ChildStdout, Command, Stdio};
@@ -36,7 +36,7 @@ impl Python {
         self.process.0.wait().expect("it ends");
     }
 
-    /// Runs a line. Returns 0, an error number, or -1 if a database has failed or the process has ended.
+    /// Runs a line. Returns 0, an error number, or -1 if a database failed or the process has exited.
     pub(crate) fn run(&mut self, line: &str) -> i32 {
         writeln!(self.process.0.stdin.as_ref().expect("a pipe"), "{line}").expect("sent");
         self.output.next().map_or(-1, |answer| answer.expect("read").parse().expect("a number"))

@@ -1,15 +1,15 @@
 //! Random system calls on two mounts give the same results as on a local directory.
 //!
-//! Each round ends with calls on one mount alone, which is then killed. The other mount must show the
-//! state after one of these calls, and at least the state after the last call that reported
-//! durability. The local directory is rebuilt up to that call, and the next round continues from there.
+//! Each round ends with calls on just one mount, which is then killed. The other mount must show the state after one of
+//! these calls, no earlier than the last call that reported durability. The local directory is rebuilt up to that call,
+//! and the next round continues from there.
 //!
-//! A second test does the same while a proxy disturbs the bucket. Single failed requests and short outages must
-//! change no result, except that a write to a full bucket fails without any effect.
+//! A second test does the same while a proxy injects bucket faults. Isolated failed requests and short outages must not
+//! change any result, except that a write to a full bucket fails without any effect.
 //!
-//! `YFS_TEST_SEED=N` runs one other seed. `YFS_TEST_SECONDS=N` continues the second test with further seeds for
-//! that time, and adds long outages. `YFS_TEST_PAUSE_MS=N` pauses after each call.
-//! `YFS_TEST_OLDER_MOUNT=FILE` runs the second mount with an older version of `yfs`.
+//! `YFS_TEST_SEED=N` runs a single different seed. `YFS_TEST_SECONDS=N` keeps the second test running with more seeds
+//! for that long, and adds long outages. `YFS_TEST_PAUSE_MS=N` pauses after each call. `YFS_TEST_OLDER_MOUNT=FILE` runs
+//! the second mount with an older version of `yfs`.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -31,14 +31,14 @@ use crate::conventions::send;
 use crate::open_files::{range, set_lock};
 use crate::random_faults::RandomFaults;
 
-/// Descriptors. Those with even numbers are on the first mount.
+/// Number of descriptors. The even-numbered ones are on the first mount.
 const SLOTS: usize = 8;
 const FILES: [&str; 6] = ["a", "b", "c", "d/a", "e/a", "d/e/a"];
 const DIRECTORIES: [&str; 3] = ["d", "e", "d/e"];
-/// Longest write that is never partial after a crash, in bytes.
+/// Largest write that a crash never leaves partial, in bytes.
 const ATOMIC_BYTES: u64 = 32 << 10;
 
-/// A call with the descriptor that it uses. Calls with paths use the mount of that descriptor.
+/// A call and the descriptor that it uses. Calls that take paths use that descriptor's mount.
 type Step = (usize, Call);
 
 #[derive(Clone, Debug)]
@@ -46,7 +46,7 @@ enum Call {
     Open(&'static str, OFlags),
     Close,
     CloseDuplicate,
-    /// Without an offset, it uses the position of the descriptor.
+    /// Without an offset, this uses the descriptor's position.
     Write {
         offset: Option<u64>,
         length: u64,
@@ -88,7 +88,7 @@ impl Dice {
         all[self.below(all.len() as u64) as usize]
     }
 
-    /// An offset or a length, often at the border of a block or an extent.
+    /// An offset or a length, often at a block or extent boundary.
     fn size(&mut self) -> u64 {
         match self.below(12) {
             0 => (1 << 20) - self.below(20_000),
@@ -166,9 +166,9 @@ impl Dice {
 struct World {
     roots: [PathBuf; 2],
     files: [Option<File>; SLOTS],
-    /// The local directory, which needs no durability and is removed with this value.
+    /// The local directory, which needs no durability and is removed on drop.
     local: Option<tempfile::TempDir>,
-    /// The bucket may be full for a while.
+    /// Whether the bucket may be full for a while.
     can_be_full: bool,
 }
 
@@ -182,7 +182,7 @@ impl World {
         world
     }
 
-    /// Makes a call. Returns what a program sees.
+    /// Makes a call, and returns the result as an application would see it.
     fn apply(&mut self, (slot, call): &Step) -> Result<String, Errno> {
         let root = self.roots[slot % 2].clone();
         let path = |name: &str| root.join(name);
@@ -190,12 +190,12 @@ impl World {
             Call::Open(name, flags) => {
                 self.close(*slot);
                 let file = File::from(sys::open(path(name), flags | OFlags::CLOEXEC, Mode::from(0o644))?);
-                // The locks of a directory are local to its host.
+                // Locks on a directory are local to one host.
                 self.files[*slot] = Some(file).filter(|file| file.metadata().expect("it is open").is_file());
             }
             Call::Close => self.close(*slot),
             Call::Rename(from, to, flags) => {
-                // A documented limit: the kernel cannot follow another mount's move of a directory during a rename.
+                // A documented limitation: the kernel cannot follow another mount's directory move during a rename.
                 drop([from, to].map(|name| fs::symlink_metadata(path(name))));
                 sys::renameat_with(sys::CWD, path(from), sys::CWD, path(to), flags)?;
             }
@@ -218,7 +218,7 @@ impl World {
             Call::Write { offset, length, first_byte, syncs } => {
                 let pattern: Vec<u8> = (1..=251).cycle().skip(first_byte.into()).take(251).collect();
                 let data = &pattern.repeat(length as usize / 251 + 1)[..length as usize];
-                // The position after an append is a documented limit.
+                // The file position after an append is a documented limitation.
                 let offset = offset.or(sys::fcntl_getfl(file)?.contains(OFlags::APPEND).then_some(0));
                 let write = |done: usize| match offset {
                     Some(offset) => rustix::io::pwrite(file, &data[done..], offset + done as u64),
@@ -264,7 +264,7 @@ impl World {
         if self.local.is_some() { Ok(()) } else { self.with_space(|| sys::fsync(file)) }
     }
 
-    /// Repeats a call while the bucket is full.
+    /// Retries a call while the bucket is full.
     fn with_space<T>(&self, call: impl Fn() -> Result<T, Errno>) -> Result<T, Errno> {
         let mut result = Err(Errno::NOSPC);
         wait_until("the bucket has space", || {
@@ -275,13 +275,13 @@ impl World {
     }
 
     fn close(&mut self, slot: usize) {
-        // A process that another test starts has this descriptor for a moment, and with it the locks.
+        // A process started by another test briefly inherits this descriptor, and with it the locks.
         if let Some(file) = self.files[slot].take().filter(|_| self.local.is_some()) {
             sys::flock(&file, FlockOperation::Unlock).and(set_lock(&file, libc::F_UNLCK, 0, 0)).expect("unlocked");
         }
     }
 
-    /// Whether a step that has succeeded promises that all earlier steps of its mount are stored.
+    /// Whether a successful step guarantees that all earlier steps on its mount are stored.
     fn is_durable(&self, (slot, call): &Step) -> bool {
         let is_synchronous = |file: &File| sys::fcntl_getfl(file).expect("it is open").contains(OFlags::SYNC);
         match call {
@@ -290,7 +290,7 @@ impl World {
         }
     }
 
-    /// Everything that one mount can see, also in open files without a name.
+    /// Everything that one mount can see, including open files that have been unlinked.
     fn state(&self, mount: usize) -> BTreeMap<PathBuf, String> {
         let mut state = tree(&self.roots[mount], true);
         for (slot, file) in self.files.iter().enumerate().filter(|(slot, _)| slot % 2 == mount) {
@@ -300,7 +300,7 @@ impl World {
     }
 }
 
-/// A path by which an open file can be read, even if it has no name.
+/// A path through which an open file can be read, even if it has been unlinked.
 fn reopened(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(file)).into()
 }
@@ -344,7 +344,7 @@ struct Run {
 }
 
 impl Run {
-    /// Makes a random call in both worlds. Returns whether it has promised durability.
+    /// Makes a random call in both worlds. Returns whether it guaranteed durability.
     fn step(&mut self, only_mount: Option<usize>) -> bool {
         let slot = self.dice.below(SLOTS as u64) as usize;
         let slot = only_mount.map_or(slot, |mount| slot / 2 * 2 + mount);
@@ -362,7 +362,7 @@ impl Run {
         self.faults.on_call();
         let expected = self.local.apply(&step);
         let mut found = self.tested.apply(&step);
-        // The kernel reports the last close of a file only after `close` has returned.
+        // The kernel only reports a file's last close after `close` has returned.
         if matches!(step.1, Call::Flock(_) | Call::Lock(..) | Call::TestLock(_)) && found != expected {
             wait_until(&format!("seed {}: {step:?} gives {expected:?}", self.seed), || {
                 found = self.tested.apply(&step);
@@ -380,7 +380,7 @@ impl Run {
     fn crash(&mut self, victim: usize, mount: Mount) {
         let survivor = 1 - victim;
         self.compare((victim, Call::SyncRoot));
-        // The states that may be found, each with the number of its steps.
+        // The acceptable states, each with its step count.
         let mut allowed = vec![(self.steps.len(), self.local.state(survivor))];
         for _ in 0..30 {
             if self.step(Some(victim)) {
@@ -400,7 +400,7 @@ impl Run {
         }
     }
 
-    /// Reads all files while the bucket answers no request. Each read gives the right bytes or an error.
+    /// Reads all files while the bucket is unresponsive. Each read must return the right bytes or an error.
     fn read_in_outage(&self, proxy: &Proxy) {
         proxy.set_rule(|_| Some(Fault::Hang));
         std::thread::scope(|scope| {

@@ -1,7 +1,8 @@
-//! The faults of the bucket during the random calls.
+//! Bucket faults to inject during the random calls.
 //!
-//! A call fails after 30 s, and four silent attempts of a request take longer. So the number of faults that begin
-//! during one call is limited. Otherwise an unlucky series would fail the test although yfs keeps its rules.
+//! A call fails after 30 s, and four unanswered attempts at a request take longer than that, so we limit how many
+//! faults can start during one call. Otherwise, an unlucky sequence would fail the test even though yfs follows its
+//! rules.
 
 use std::fs::File;
 use std::io::Write;
@@ -12,12 +13,12 @@ use std::time::{Duration, Instant, SystemTime};
 
 use test_bucket::{Fault, Proxy, random_rule};
 
-/// Duration of an outage. It counts as one fault.
+/// Duration of an outage, which counts as one fault.
 const OUTAGE: Duration = Duration::from_secs(3);
 
 pub(crate) struct RandomFaults {
     is_long: bool,
-    /// Number of faults that may begin before the next call.
+    /// Number of faults that may start before the next call.
     allowed: Arc<AtomicU32>,
 }
 
@@ -26,13 +27,13 @@ impl RandomFaults {
         RandomFaults { is_long, allowed: Arc::default() }
     }
 
-    /// Allows one further fault, or two in a long run.
+    /// Allows one more fault, or two in a long run.
     pub(crate) fn on_call(&self) {
         self.allowed.store(if self.is_long { 2 } else { 1 }, Ordering::Relaxed);
     }
 
-    /// Disturbs one request in eight, and begins an outage with one in fifty. A short run has a third of these
-    /// faults, because most of them cost seconds. The file `faults.log` in `dir` lists the disturbed requests.
+    /// Disturbs one request in eight, and starts an outage on one in fifty. A short run has a third as many faults,
+    /// because most of them cost seconds. The disturbed requests are listed in `faults.log` in `dir`.
     pub(crate) fn start(&self, proxy: &Proxy, seed: u64, dir: &Path) {
         let rarity = if self.is_long { 1 } else { 3 };
         let allowed = Arc::clone(&self.allowed);

@@ -1,4 +1,4 @@
-//! One rename of a name succeeds once, whichever mounts try it.
+//! A rename succeeds only once, whichever mounts attempt it.
 
 use std::fs;
 use std::io::{self, ErrorKind};
@@ -14,12 +14,13 @@ use test_size::short_or_long;
 use crate::cluster::{Cluster, Mount};
 use crate::coherence::{at_once, with_mounts};
 
-/// Number of jobs in one directory. A mount loads the whole directory after each change of the other mount.
+/// Number of jobs per directory. A mount reloads the whole directory after each change by the other mount.
 const BATCH: usize = 50;
 
-/// Creates jobs, and lets both mounts try to claim each job at the same moment. Exactly one must succeed.
+/// Creates jobs, and has both mounts try to claim each one at the same moment. Exactly one must succeed.
 ///
-/// `create` gets a directory on both mounts. `claim` gets it on one mount, and the number of that mount.
+/// `create` receives a directory's path on both mounts. `claim` receives its path on one mount, and that mount's
+/// number.
 fn claim_all(
     jobs: usize,
     create: impl Fn(&[PathBuf; 2], usize) -> io::Result<()>,
@@ -38,7 +39,7 @@ fn claim_all(
                     together.wait();
                     claim(dir, usize::from(dir == dirs[1]), job)
                 };
-                // In ascending order, each mount would also load the following jobs.
+                // In ascending order, each mount would also prefetch the following jobs.
                 (0..BATCH).rev().map(claim).collect::<Vec<_>>()
             });
             results.extend(first.into_iter().zip(second));
@@ -71,7 +72,8 @@ fn a_rename_fails_if_another_mount_has_done_it_between_its_two_lookups() {
         let dirs = [cluster.mount(1).join(kind), late.dir.join(kind)];
         let old = dirs[0].join("old");
         fs::create_dir(&dirs[0]).expect("created");
-        // The store learns now that the late mount uses the directory, which can then change hands without it.
+        // This tells the store that the late mount is using the directory, which can then change hands without the
+        // store.
         let _open = fs::File::open(&dirs[1]).expect("opened");
         if kind == "directory" { fs::create_dir(&old) } else { fs::write(&old, "") }.expect("created");
         match kind {
@@ -127,7 +129,7 @@ fn a_rename_between_two_hard_links_succeeds_and_keeps_both() {
     });
 }
 
-/// For the mount, these two system calls look like the lookups of one rename.
+/// To the mount, these two system calls look like the lookups of one rename.
 #[test]
 fn a_thread_can_use_the_new_name_of_a_file_that_it_has_just_seen_under_the_old_one() {
     with_mounts("follow", |[first, second]| {
@@ -142,7 +144,7 @@ fn a_thread_can_use_the_new_name_of_a_file_that_it_has_just_seen_under_the_old_o
         for (call, seen) in calls.iter().flat_map(|call| [(call, "."), (call, "new")]) {
             fs::write(first.join("old"), "").expect("written");
             stat("old").expect("it exists");
-            // Another thread lets the kernel cache the attributes of the directory, and perhaps the new name.
+            // Another thread makes the kernel cache the directory's attributes, and perhaps the new name.
             std::thread::scope(|scope| {
                 scope.spawn(|| {
                     fs::rename(first.join("old"), first.join("new")).expect("renamed");

@@ -1,5 +1,5 @@
-//! Cuts that outlast the lease. Each change that a program saw succeed is in the file system, unless its mount
-//! reports a loss.
+//! Disconnections that outlast the lease. Every change that an application saw succeed must be in the file system,
+//! unless its mount reports a loss.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -18,7 +18,7 @@ use crate::database::{old_store, repeated};
 use crate::open_files::{open, set_lock};
 use crate::python::Python;
 
-/// Starts a mount with a short lease. It has the directory `own`, and can change it without the store.
+/// Starts a mount with a short lease. It holds the directory `own`, and can change it without the store.
 pub(crate) fn start(cluster: &Cluster, arguments: &[&str]) -> Mount {
     let mount = Mount::start(cluster, "cut", &[&["--lease", "3", "--outage-grace", "5m"], arguments].concat());
     fs::create_dir(mount.dir.join("own")).and_then(|()| fs::write(mount.dir.join("bait"), "")).expect("created");
@@ -33,7 +33,7 @@ pub(crate) fn sync(mount: &Mount) {
 /// Pauses a mount whose link is cut, until another mount has recovered its session and `meanwhile` has run.
 pub(crate) fn outlast_lease(cluster: &Cluster, mount: &Mount, meanwhile: impl FnOnce(&Path)) {
     mount.signal(Signal::STOP);
-    // The paused mount has the lock of this file.
+    // The paused mount holds this file's lock.
     fs::read(cluster.mount(1).join("bait")).expect("the lock is free after the lease");
     meanwhile(&cluster.mount(1));
     mount.link.set_delay_ms(0);
@@ -45,7 +45,7 @@ pub(crate) fn wait_for_session(mount: &Mount) {
     wait_until("the mount has a new session", || mount.log().contains("available again"));
 }
 
-/// The exit status and the output of `yfs losses`.
+/// The exit status and output of `yfs losses`.
 pub(crate) fn losses(dir: &Path, flags: &[&str]) -> (Option<i32>, String) {
     let output = yfs_command().arg("losses").args(flags).arg(dir).output().expect("yfs runs");
     (output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned())
@@ -66,7 +66,7 @@ fn a_program_continues_after_a_cut_and_a_second_cut_during_the_replay() {
     let mount = start(&cluster, &[]);
     let own = mount.dir.join("own");
     let done = AtomicUsize::new(0);
-    // The store executes this record, and its answer is lost. A second execution would fail.
+    // The store executes this record, but its response is lost. Executing it again would fail.
     mount.link.set_delay_ms(2500);
     fs::create_dir(own.join("unconfirmed")).expect("created");
     let files = || cluster.status()["space"]["files"].clone();
@@ -75,7 +75,7 @@ fn a_program_continues_after_a_cut_and_a_second_cut_during_the_replay() {
     mount.link.set_delay_ms(0);
     outlast_lease(&cluster, &mount, |_| {});
     wait_for_session(&mount);
-    // After this file, the mount knows that its link is fast, and accepts a large one during the cut.
+    // After this file, the mount knows that its link is fast, and accepts a large file while it is cut off.
     fs::write(own.join("first"), vec![1; 4 << 20]).expect("created");
     sync(&mount);
 
@@ -93,9 +93,9 @@ fn a_program_continues_after_a_cut_and_a_second_cut_during_the_replay() {
                 done.store(number + 1, Ordering::SeqCst);
             }
         });
-        // On a slow machine, the program may have to wait before it has written these files.
+        // On a slow machine, the writer may block before it has written these files.
         wait_until("the program waits", || done.load(Ordering::SeqCst) >= 3 || began.elapsed().as_secs() >= 5);
-        // The data for a bucket does not pass the link, so it cannot cause the second cut.
+        // Data for a bucket does not go through the link, so it cannot trigger the second cut.
         let has_large_file = done.load(Ordering::SeqCst) > 0 && !cluster.has_bucket();
         let remove_mounts = || assert!(cluster.ask(&["remove-mounts"]).contains("/cut on"));
         remove_mounts();
@@ -183,7 +183,7 @@ fn an_older_store_gets_replays_with_its_upgrade() {
     let mount = start(&cluster, &["--errors", "continue"]);
     wait_until("the mount asks for the upgrade", || mount.log().contains("changes can be lost in an outage"));
     for (name, is_replayed) in [("own/before", false), ("own/after", true)] {
-        // The first new file of a session needs the store.
+        // The first new file in a session needs the store.
         fs::write(mount.dir.join(name).with_extension("first"), "")
             .and_then(|()| fs::write(mount.dir.join("bait"), ""))
             .expect("written");
@@ -245,7 +245,7 @@ fn a_descriptor_whose_lock_has_ended_fails_until_it_is_closed() {
     }
     let path = mount.dir.join("posix");
     let new = open(&path);
-    // The test's thread is not the first one of its process.
+    // The test's thread is not its process's main thread.
     assert_eq!([code(new.write_at(b"late", 0)), code(new.set_len(0)), code(File::create(&path))], [Some(libc::EIO); 3]);
     assert_eq!(fallocate(&new, FallocateFlags::empty(), 0, 1), Err(Errno::IO));
     drop((files, new));
@@ -260,7 +260,7 @@ fn pages_of_a_file_whose_lock_has_ended_are_a_loss_and_erase_no_change_of_the_ne
     const CASES: [(&str, &str, usize); 3] = [("other", "flock", 1), ("posix", "lockf", 1), ("same", "flock", 0)];
     let Some(cluster) = Cluster::small() else { return };
     let mount = start(&cluster, &[]);
-    // A failed access to a mapping kills the process, so another one has the mappings.
+    // A failed access to a mapping kills the process, so the mappings live in a separate one.
     let Some(mut python) = Python::start() else { return };
     let mut run = |line: &str| python.run(line);
     let map = |(name, lock, mapped): (&str, &str, usize)| {
@@ -299,7 +299,7 @@ fn pages_of_a_file_whose_lock_has_ended_are_a_loss_and_erase_no_change_of_the_ne
     assert_eq!((status, lost), (Some(0), vec!["/other", "/posix", "/same"]));
 
     assert_eq!([run("os.ftruncate(posix[1], 0)"), run("os.posix_fallocate(posix[1], 0, 8192)")], [libc::EIO; 2]);
-    // A system call gets an error where the program would get SIGBUS.
+    // A system call gets an error where a direct access would get SIGBUS.
     wait_until("the page is dropped", || run("os.write(os.pipe()[1], posix_map)") == libc::EFAULT);
     open(&mount.dir.join("posix")).set_len(4096).expect("a new descriptor of another process works");
     assert_eq!(run("os.close(posix[0])"), libc::EIO);

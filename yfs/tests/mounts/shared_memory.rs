@@ -1,6 +1,6 @@
 //! SQLite in WAL mode, LMDB, Berkeley DB and TDB, which work on only one mount at a time (K6).
 //!
-//! `YFS_TEST_OLDER_MOUNT=FILE` runs the rival of the last test with an older version of `yfs`.
+//! `YFS_TEST_OLDER_MOUNT=FILE` runs the rival in the last test with an older version of `yfs`.
 
 use std::assert_matches;
 use std::fs::{self, File};
@@ -83,7 +83,7 @@ impl Database {
     }
 }
 
-/// Starts a process with the classes of [`COUNTERS`]. Returns `None` and reports a skip if LMDB is missing.
+/// Starts a process with the classes in [`COUNTERS`]. Returns `None` and reports a skip if LMDB is missing.
 fn client() -> Option<Python> {
     let mut python = Python::start()?;
     if python.run("import lmdb; ERRORS += (lmdb.Error,)") != 0 {
@@ -111,7 +111,7 @@ fn a_database_is_rejected_on_a_second_mount_until_the_first_has_closed_it() {
         let reason = format!("/{} is in use on another mount", database.coordination_file);
         wait_until("the log says why", || second.log().contains(&reason));
 
-        // The claim stays while any process has the database open.
+        // The claim lasts as long as any process has the database open.
         let mut later = database.open(&first).expect("started");
         holder.run_to_end();
         database.assert_rejected(&second.dir);
@@ -146,7 +146,7 @@ fn processes_on_one_mount_lose_no_commit_while_another_mount_copies_their_files(
                 let copied = Command::new("cp").arg("-r").arg(second.join(".")).arg(copy.path()).status();
                 assert!(copied.expect("cp runs").success());
             }
-            // A backup that still reads the file does not keep the application out.
+            // A backup that is still reading the file does not keep the application out.
             let _backup = File::open(first.join(database.coordination_file)).expect("opened");
             for worker in workers {
                 worker.join().expect("no commit fails").run_to_end();
@@ -202,7 +202,7 @@ fn start_with(package: &str, dir: &Path) -> Option<Python> {
     Some(python)
 }
 
-/// Lets processes run a line at the same time. `own` is the number of each.
+/// Has the processes run a line concurrently. `own` is each one's number.
 fn run_at_once(processes: &mut [Python], line: &str) -> Vec<i32> {
     std::thread::scope(|scope| {
         let start = |(own, process): (usize, _)| {
@@ -213,7 +213,7 @@ fn run_at_once(processes: &mut [Python], line: &str) -> Vec<i32> {
     })
 }
 
-/// Stores 100 records in `db`, and checks those of some processes.
+/// Stores 100 records in `db`, and checks the records from some of the processes.
 const STORE: &str = "for key in range(100): db[b'%d-%d' % (own, key)] = b'%d' % key * 50";
 const CHECK: &str = "assert dict((key, db[key]) for key in db.keys()) == \
     {b'%d-%d' % (n, k): b'%d' % k * 50 for n in writers for k in range(100)}";
@@ -276,7 +276,7 @@ fn files_that_only_resemble_those_of_tdb_or_berkeley_db_are_ordinary() {
             fcntl_lock(&holder, FlockOperation::LockShared).expect("locked");
             assert_eq!(fcntl_lock(open(&second.join(name)), FlockOperation::LockShared), Ok(()), "{name}");
         }
-        // A copy of a database takes no lock.
+        // Copying a database takes no lock.
         let copy = open(&first.join("copy.tdb"));
         copy.write_all_at(b"TDB file\n\0", 0).expect("written");
         assert_eq!(open_for_writing(&second.join("copy.tdb")), None);
@@ -308,7 +308,7 @@ fn berkeley_db_on_a_second_mount_waits_until_the_first_has_closed_its_environmen
         assert_eq!(holder.run(CONNECT), 0);
     }
 
-    // Berkeley DB repeats an `open` that fails with `EBUSY`.
+    // Berkeley DB retries an `open` that fails with `EBUSY`.
     let rival = std::thread::spawn(move || [CONNECT, "own = 2", STORE, CLOSE].map(|line| rival.run(line)));
     wait_until("the rival has tried", || {
         rival.is_finished() || second.log().contains("/__db.001 is in use on another mount")
@@ -338,7 +338,7 @@ fn a_database_opens_on_a_second_mount_after_the_first_has_crashed() {
     }
 }
 
-/// Starts two processes for each database in `own`: an idle one, and one in a transaction. The counter is 10.
+/// Starts two processes for each database in `own`, one idle and one in a transaction. The counter is at 10.
 fn start_holders(mount: &Mount) -> Option<Vec<(Database, Python, Python)>> {
     let dir = mount.dir.join("own");
     let mut holders = Vec::new();
@@ -373,7 +373,7 @@ fn a_database_continues_after_an_outage_and_is_still_claimed() {
 #[test]
 fn no_process_commits_after_another_mount_has_opened_its_database_during_an_outage() {
     let Some(cluster) = Cluster::small() else { return };
-    // The dirty pages are a loss. That alone must not be what stops the processes.
+    // The dirty pages count as a loss, but that alone must not be what stops the processes.
     let mount = start(&cluster, &["--errors", "continue"]);
     let Some(holders) = start_holders(&mount) else { return };
     // This process cannot start the rivals while it has files open on a paused mount.
@@ -407,7 +407,7 @@ fn a_mount_of_any_version_and_a_new_one_do_not_both_change_a_database() {
     let rival = Mount::start_of(&older, &cluster, "rival", &[]);
     for database in DATABASES {
         let Some(holder) = database.open(&rival.dir) else { return };
-        // Beside an older mount, which has no claim, SQLite falls back to a connection that only reads.
+        // Alongside an older mount, which has no claim, SQLite falls back to a read-only connection.
         let commit = format!("{}; {INCREMENT}", database.connect(&new));
         assert_eq!(client().expect("started").run(&commit), -1, "{database:?}");
         holder.run_to_end();

@@ -1,4 +1,4 @@
-//! A slow link costs time, but causes no loss and no error, even without an outage grace.
+//! A slow link causes delays, but no losses or errors, even without a grace period.
 
 use std::fs::{self, File};
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::cluster::{Cluster, Mount, can_mount, wait_until};
 use crate::database::repeated;
 
-/// Writes files of these sizes over a slow link, while another mount lists them. The link was fast for the first
+/// Writes files of these sizes over a slow link, while another mount lists them. The link is fast for the first
 /// `fast_bytes`.
 fn copy(kbit_per_second: u64, fast_bytes: usize, sizes: &[usize]) {
     let Some(cluster) = Cluster::small() else { return };
@@ -70,7 +70,7 @@ fn a_mount_whose_slow_uploads_are_refused_gives_way() {
     let extents = cluster.dir().join("store-1/extents");
     slow.link.set_rate(1000);
     fs::write(slow.dir.join("file"), vec![1; 512 << 10]).expect("written");
-    // An earlier move could let the write fail with `ENOSPC`. The upload takes four seconds.
+    // Moving the directory any earlier could make the write fail with `ENOSPC`. The upload takes four seconds.
     fs::rename(&extents, extents.with_extension("away")).expect("moved");
     let path = cluster.mount(1).join("file");
     let reader = std::thread::spawn(|| drop(fs::read(path)));

@@ -1,4 +1,4 @@
-//! Space: holes, data that has to move, and damaged extents.
+//! Disk space: holes, data that has to be moved, and damaged extents.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -102,7 +102,7 @@ fn a_huge_file_is_cleared_in_steps_and_a_crash_leaves_its_beginning() {
     let slow = Mount::start(&cluster, "slow", &["--lease", "5"]);
     let file = File::create(slow.dir.join("huge")).expect("created");
     (0..60).for_each(|gib| file.write_all_at(&[7; BLOCK as usize], gib * GIB).expect("written"));
-    // The size, and the number of bytes with data at the start of each GiB.
+    // The size, and the number of data bytes at the start of each GiB.
     let seen = || {
         let file = File::open(cluster.mount(1).join("huge")).expect("opened");
         let data = |gib: u64| {

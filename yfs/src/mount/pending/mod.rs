@@ -1,7 +1,7 @@
-//! The records of a mount that the store has not confirmed, in order. This has no I/O: see `log.rs`.
+//! A mount's records that the store has not confirmed yet, in order. The I/O is done in `log.rs`.
 //!
-//! A record can be sent when its extents are stored. If the bucket does not take them, the record can be
-//! *diverted*: it then carries the data itself, to the database of the members. This keeps the order of the records.
+//! A record can be sent once its extents are stored. If the bucket does not accept them, the record can be *diverted*,
+//! which means that it carries the data itself, to the members' database. This preserves the order of the records.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -12,7 +12,7 @@ use crate::model::change::{Change, Command, CopyId, ExtentId, MountId, Record};
 use crate::model::inode::{Ino, Inode};
 use crate::model::limits::{BLOCK_BYTES, BLOCKS_PER_RECORD, COMMAND_MAX_BYTES, COMMANDS_MAX, PENDING_MAX_BYTES};
 
-/// Number of an operation in the log of its mount. The first is 1.
+/// An operation's sequence number in its mount's log, starting at 1.
 pub(crate) type RecordNumber = u64;
 
 /// An extent with its data.
@@ -27,13 +27,13 @@ pub(crate) struct NewExtents {
     pub(super) size_before: u64,
 }
 
-/// Blocks that go to the database, or stay there, although they belong into an extent.
+/// Blocks that go to the database, or stay there, even though they belong in an extent.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Diverted {
     pub(super) ino: Ino,
     pub(super) first: u32,
     pub(super) count: u32,
-    /// A program has written them. Otherwise the mount only tried to move them.
+    /// Whether an application wrote them. Otherwise, the mount was only trying to move them.
     pub(super) is_new: bool,
 }
 
@@ -41,42 +41,42 @@ pub(super) struct Diverted {
 pub(super) struct Pending {
     mount: MountId,
     entries: VecDeque<Entry>,
-    /// Number of the oldest entries that the store may have executed. They must not change.
+    /// How many of the oldest entries the store may have executed. These must not change.
     sent: usize,
     /// Number of records that the store has confirmed. One operation can have several records.
     confirmed: u64,
-    /// Number of the last operation.
+    /// Sequence number of the last operation.
     last: RecordNumber,
-    /// Number of the last extent. Extents are numbered in the order of their records, because the
-    /// store's members remove unused extents up to the last one that they know.
+    /// The last extent number assigned. Extents are numbered in record order, because the store's members remove unused
+    /// extents up to the last one that they know about.
     last_extent: u64,
-    /// Extents whose upload has not begun.
+    /// Extents whose upload has not started.
     pub(super) to_store: VecDeque<Extent>,
-    /// Sizes of the extents of diverted records, until the bucket works again. They limit the data that is
-    /// diverted during an outage, and show when it ends.
+    /// Sizes of the diverted records' extents, kept until the bucket works again. They limit how much data is diverted
+    /// during an outage, and reveal when it ends.
     abandoned: HashMap<ExtentId, usize>,
     /// Size of the records in bytes.
     pub(super) record_bytes: usize,
-    /// Size of the extents of the records, and of the abandoned ones, in bytes.
+    /// Total size of the records' extents and the abandoned ones, in bytes.
     pub(super) extent_bytes: usize,
 }
 
-/// A record with what it needs to be committed.
+/// A record, and everything needed to commit it.
 #[derive(Debug)]
 struct Entry {
-    /// The last operation that is complete with this record.
+    /// The last operation that is complete once this record is stored.
     number: RecordNumber,
     record: Record,
-    /// The extents to which it refers. The members or the bucket must have them first.
+    /// The extents that it refers to. The members or the bucket must have them first.
     extents: Vec<Extent>,
     /// See [`NewExtents::size_before`].
     size_before: u64,
-    /// It comes from an earlier session.
+    /// Whether it comes from an earlier session.
     is_replayed: bool,
 }
 
 impl Pending {
-    /// The numbers of the extents follow `last_extent`.
+    /// Extents will be numbered starting after `last_extent`.
     pub(super) fn new(mount: MountId, last_extent: u64) -> Self {
         let record_bytes = 0;
         let extent_bytes = 0;
@@ -102,22 +102,22 @@ impl Pending {
         self.record_bytes + self.extent_bytes
     }
 
-    /// Whether a record changes data, names or attributes. Notes and moves of data do not count.
+    /// Whether any record changes data, names or attributes. Notes and data moves do not count.
     pub(super) fn has_changes_of_programs(&self) -> bool {
         self.entries.iter().any(|entry| entry.update().is_some())
     }
 
-    /// Whether the bucket has still not taken an extent of a diverted record.
+    /// Whether the bucket has yet to accept an extent from a diverted record.
     pub(super) fn has_abandoned(&self) -> bool {
         !self.abandoned.is_empty()
     }
 
-    /// Whether the record of this extent was diverted.
+    /// Whether this extent's record was diverted.
     pub(super) fn is_abandoned(&self, extent: ExtentId) -> bool {
         self.abandoned.contains_key(&extent)
     }
 
-    /// Whether the oldest record waits for its extents.
+    /// Whether the oldest record is waiting for its extents.
     pub(super) fn is_blocked(&self) -> bool {
         self.entries.front().is_some_and(|entry| !entry.is_ready())
     }
@@ -127,12 +127,12 @@ impl Pending {
         self.entries.front().is_some_and(|entry| entry.is_replayed)
     }
 
-    /// Marks all records as those of an earlier session.
+    /// Marks all records as coming from an earlier session.
     pub(super) fn mark_as_replay(&mut self) {
         self.entries.iter_mut().for_each(|entry| entry.is_replayed = true);
     }
 
-    /// Adds the record of an operation, and names its extents.
+    /// Appends an operation's record, and assigns ids to its extents.
     pub(super) fn append(&mut self, mut record: Record, new: NewExtents) -> RecordNumber {
         self.last += 1;
         let unnamed = record.changes.iter_mut().filter_map(|change| match change {
@@ -158,7 +158,7 @@ impl Pending {
         self.last
     }
 
-    /// Notes which members have an extent. Returns `false` if no record refers to it.
+    /// Records which members have an extent. Returns `false` if no record refers to it.
     pub(super) fn on_stored(&mut self, stored: ExtentId, by: &[CopyId]) -> bool {
         if let Some(bytes) = self.abandoned.remove(&stored) {
             self.extent_bytes -= bytes;
@@ -168,7 +168,7 @@ impl Pending {
         true
     }
 
-    /// A member was replaced, so all extents have to be stored again.
+    /// Marks all extents as needing to be stored again, because a member was replaced.
     pub(super) fn forget_copies(&mut self) {
         self.set_copies(|_| true, &[]);
         self.to_store = self.entries.iter().flat_map(|entry| entry.extents.iter().cloned()).collect();
@@ -188,14 +188,14 @@ impl Pending {
         }
     }
 
-    /// The files whose new data is not stored yet, up to an operation.
+    /// The files whose new data, up to the given operation, has not been stored yet.
     pub(super) fn uploading(&self, upto: RecordNumber) -> BTreeSet<Ino> {
         let entries = self.entries.iter().take_while(|entry| entry.number <= upto);
         entries.filter(|entry| !entry.is_ready()).filter_map(|entry| Some(entry.update()?.0)).collect()
     }
 
-    /// The last change that needs none of the uploads, or 0. If the log is full, it is the last change of all,
-    /// because operations on other files then wait for room.
+    /// The last change that needs none of the uploads, or 0. If the log is full, this is simply the last change,
+    /// because operations on other files are then waiting for room.
     pub(super) fn last_independent(&self) -> RecordNumber {
         if self.record_bytes >= PENDING_MAX_BYTES {
             return self.last;
@@ -205,11 +205,11 @@ impl Pending {
         last.map_or(0, |entry| entry.number)
     }
 
-    /// Lets the records up to an operation be sent without the extents that are not stored.
-    /// Returns the blocks of these extents.
+    /// Lets the records up to the given operation be sent without their unstored extents, and returns those extents'
+    /// blocks.
     pub(super) fn divert(&mut self, upto: RecordNumber) -> Vec<Diverted> {
         let mut diverted = Vec::new();
-        // The entries that were sent must not change. The others are taken out, and put back in the same order.
+        // Entries that have been sent must not change. Take the others out, and put them back in the same order.
         for mut entry in self.entries.split_off(self.sent) {
             if entry.number > upto || entry.is_ready() {
                 self.entries.push_back(entry);
@@ -220,10 +220,10 @@ impl Pending {
             let update = entry.update().map(|(_, inode)| inode.clone());
             let blocks = self.abandon_unstored_extents(&mut entry, &mut diverted);
 
-            // An extent can exceed the size of a record, so new records before this one carry the blocks.
+            // An extent can be larger than a record, so its blocks go into new records before this one.
             let parts = match update {
                 Some(inode) => entry.parts(&inode, &blocks),
-                // Without an update, the record only moves data that the store has.
+                // Without an update, the record only moves data that the store already has.
                 None => Vec::new(),
             };
             for entry in parts.into_iter().chain([entry]) {
@@ -234,8 +234,8 @@ impl Pending {
         diverted
     }
 
-    /// Removes the extents that are not stored from an entry, together with the changes that refer to them. Adds them
-    /// to `diverted`. Returns their blocks, each with its file and its number in that file.
+    /// Removes an entry's unstored extents, along with the changes that refer to them, and adds them to `diverted`.
+    /// Returns their blocks, each with its file and its block number in that file.
     fn abandon_unstored_extents(&mut self, entry: &mut Entry, diverted: &mut Vec<Diverted>) -> Vec<(Ino, u32, Bytes)> {
         let is_new = entry.update().is_some();
         let mut blocks = Vec::new();
@@ -259,16 +259,16 @@ impl Pending {
         blocks
     }
 
-    /// Encodes the oldest records as commits, for a request of about `limit_bytes` at most. Returns each commit with
-    /// the number of its records.
+    /// Encodes the oldest records as commits, for a request of up to roughly `limit_bytes`. Returns each commit with
+    /// its record count.
     pub(super) fn commits(&mut self, limit_bytes: usize) -> Vec<(Bytes, usize)> {
-        // The store executes records in order, so a record that waits for its extents holds up all later ones.
+        // The store executes records in order, so a record that is waiting for its extents holds up all later ones.
         let mut rest = self.entries.iter().take_while(|entry| entry.is_ready()).map(|entry| &entry.record).peekable();
         let mut commits = Vec::new();
         let mut taken = 0;
         let commits_max = COMMANDS_MAX.min(limit_bytes.div_ceil(COMMAND_MAX_BYTES));
         while commits.len() < commits_max && rest.peek().is_some() {
-            // A commit takes at least one record, and further ones while they fit.
+            // A commit contains at least one record, and as many more as fit.
             let mut records = Vec::new();
             let mut bytes = 0;
             while let Some(record) =
@@ -295,7 +295,7 @@ impl Pending {
         commits
     }
 
-    /// The store has confirmed the oldest records. Returns the last operation that it has.
+    /// Called when the store has confirmed the oldest records. Returns the last operation that it now has.
     pub(super) fn on_confirmed(&mut self, count: usize) -> RecordNumber {
         self.sent -= count;
         self.confirmed += count as u64;
@@ -308,14 +308,14 @@ impl Pending {
         written
     }
 
-    /// Drops the records that the store has executed without a confirmation. `executed` counts all records of
-    /// the session. Returns `false` if the store cannot have executed that many, or has confirmed more.
+    /// Drops the records that the store executed without us seeing a confirmation. `executed` counts all of the
+    /// session's records. Returns `false` if the store cannot have executed that many, or has already confirmed more.
     pub(super) fn drop_executed(&mut self, executed: u64) -> bool {
         let count = executed.checked_sub(self.confirmed).filter(|count| *count <= self.sent as u64);
         count.map(|count| self.on_confirmed(count as usize)).is_some()
     }
 
-    /// The records that replace the file locks of an inode, in order.
+    /// The records that replace an inode's file locks, in order.
     pub(super) fn lock_records(&self) -> impl Iterator<Item = (Ino, Record)> {
         self.entries.iter().filter_map(|entry| match entry.record.changes[..] {
             [Change::Ranges(ino, _)] => Some((ino, entry.record.clone())),
@@ -323,7 +323,7 @@ impl Pending {
         })
     }
 
-    /// Removes all records. Returns those that programs rely on, as they were before their extents were stored.
+    /// Removes all records, and returns those that applications rely on, as they were before their extents were stored.
     /// The others are notes about open files and their locks, or only move data.
     pub(super) fn take_changes(&mut self) -> Vec<(Record, NewExtents)> {
         self.forget_copies();
@@ -343,7 +343,7 @@ impl Entry {
         self.extents.is_empty() || !self.record.changes.iter().any(lacks_copies)
     }
 
-    /// An inode that it changes. Each change of data, names or attributes also updates an inode.
+    /// An inode that it changes. Every change to data, names or attributes also updates an inode.
     fn update(&self) -> Option<(Ino, &Inode)> {
         self.record.changes.iter().find_map(|change| match change {
             Change::Update(ino, inode) => Some((*ino, inode)),
@@ -351,9 +351,9 @@ impl Entry {
         })
     }
 
-    /// Whether it is a change that does not concern the files whose data is being uploaded.
+    /// Whether it is a change that does not involve the files whose data is being uploaded.
     fn is_independent_of(&self, uploading: &BTreeSet<Ino>) -> bool {
-        // The directory of a new file does not count, because it also changes when large files are copied.
+        // A new file's directory does not count, because it also changes when large files are copied.
         for change in &self.record.changes {
             if let Change::Create(ino, inode) | Change::Update(ino, inode) = change
                 && !inode.is_directory()
@@ -363,16 +363,16 @@ impl Entry {
             }
         }
 
-        // A change of directories is independent if it locks no uploading file. A record without an update is only a
-        // note or a move of data.
+        // A directory change is independent if it locks no file that is being uploaded. A record without an update is
+        // only a note or a data move.
         let is_change = self.update().is_some();
         is_change && !self.record.locks.iter().any(|(ino, _)| uploading.contains(ino))
     }
 
-    /// Returns the records that write these blocks before this record. After each, the size of the file covers
-    /// exactly the data that is written.
+    /// Returns records that write these blocks ahead of this record. After each one, the file size covers exactly the
+    /// data written so far.
     fn parts(&self, inode: &Inode, blocks: &[(Ino, u32, Bytes)]) -> Vec<Entry> {
-        // A program loses its capabilities with the first change of its content.
+        // An executable loses its capabilities on the first change to its content.
         let attributes = self.record.changes.iter().filter(|change| matches!(change, Change::Attribute(..)));
         let part = |some: &[(Ino, u32, Bytes)]| {
             let (ino, last, _) = some[some.len() - 1];

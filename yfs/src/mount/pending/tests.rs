@@ -26,7 +26,7 @@ fn resize(pending: &mut Pending, ino: Ino, size: u64) -> RecordNumber {
     pending.append(record(&[ino], vec![Change::Update(ino, inode(size))]), NewExtents::default())
 }
 
-/// Adds an extent of 8 blocks from block 1 on. Without a new size, it only moves data.
+/// Appends an extent of 8 blocks, starting at block 1. Without a new size, it only moves data.
 fn refer(pending: &mut Pending, ino: Ino, size_before: u64, size: Option<u64>) -> RecordNumber {
     let extent = ExtentId { mount: MountId(1), number: 0 };
     let refer = Change::Refer { ino, first: 1, count: 8, extent, copies: Vec::new() };

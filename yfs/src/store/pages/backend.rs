@@ -1,7 +1,7 @@
-//! The file as redb sees it. A read returns an error unless the page is the one that was written.
+//! The file as redb sees it. A read fails unless the page is the one that was written.
 //!
-//! redb reaches each page through its parent. So when it reads a page, this process has either written
-//! that page, or has verified the parent and noted the checksums of its children.
+//! redb reaches every page through its parent, so by the time it reads a page, this process has either written that
+//! page, or verified the parent and recorded its children's checksums.
 
 use std::fs::File;
 use std::io;
@@ -15,16 +15,16 @@ use redb::{BackendError, StorageBackend};
 use super::format::{self, HEADER_BYTES, Link, Node, PAGE_BYTES, Widths};
 use super::walk::{self, Found, damaged, strictly};
 
-/// Set in a noted checksum that comes from the page's parent. The others are CRCs of whole pages.
+/// Set in a recorded checksum that came from the page's parent. The others are CRCs of whole pages.
 const FROM_PARENT: u32 = 1;
 
-/// A database file, and what its pages must contain.
+/// A database file, and the expected checksums of its pages.
 #[derive(Debug)]
 pub(crate) struct VerifiedFile {
     file: File,
-    /// Held while the header is written or read.
+    /// Held while the header is being written or read.
     header: Mutex<()>,
-    /// Short checksums by offset / [`PAGE_BYTES`]. They take 1 MiB for each GiB of the file.
+    /// Short checksums, indexed by offset / [`PAGE_BYTES`]. They take up 1 MiB per GiB of the file.
     checksums: Mutex<Vec<u32>>,
 }
 
@@ -35,7 +35,7 @@ struct Backend {
 }
 
 impl VerifiedFile {
-    /// Takes an empty file.
+    /// Wraps an empty file.
     pub(crate) fn new(file: File) -> Arc<Self> {
         Arc::new(VerifiedFile { file, header: Mutex::default(), checksums: Mutex::default() })
     }
@@ -66,8 +66,8 @@ impl VerifiedFile {
         Ok(Backend { verified: Arc::clone(self), plain: FileBackend::new(self.file.try_clone()?) })
     }
 
-    /// Reads the pages with these keys from the file, even if redb has them in its cache. The caller must
-    /// hold a read transaction, so that redb does not reuse them meanwhile.
+    /// Reads the pages for these keys from the file, even if redb has them cached. The caller must hold a read
+    /// transaction, so that redb does not reuse them in the meantime.
     pub(crate) fn verify(&self, keys: Range<&[u8]>) -> io::Result<()> {
         let header = {
             let _header = self.header.lock();

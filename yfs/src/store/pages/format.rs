@@ -1,24 +1,24 @@
-//! The parts of redb's file format 3 that lead from the header to each row.
+//! The parts of redb's file format 3 that are needed to get from the header to each row.
 //!
-//! The file design.md of the crate redb specifies it. A file in any other format fails the verification.
+//! The format is specified in the redb crate's design.md. A file in any other format fails verification.
 
 use xxhash_rust::xxh3::xxh3_128;
 
-/// Size of the smallest page in bytes. Each page begins at a multiple of it.
+/// Minimum page size in bytes. Every page starts at a multiple of it.
 pub(super) const PAGE_BYTES: usize = 4096;
 pub(super) const HEADER_BYTES: usize = SLOTS + 2 * SLOT_BYTES;
 
-/// Offset of the byte whose lowest bit selects the slot of the last commit.
+/// Offset of the byte whose lowest bit selects the last commit's slot.
 const FLAGS: usize = 9;
 /// Offset of the two commit slots.
 const SLOTS: usize = 64;
 const SLOT_BYTES: usize = 128;
-/// Pages in a region.
+/// Number of pages in a region.
 const REGION_PAGES: u32 = 1 << 20;
 const LEAF: u8 = 1;
 const BRANCH: u8 = 2;
 
-/// Where a page is, and which checksum it must have.
+/// A page's location and expected checksum.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Link {
     pub(super) offset: u64,
@@ -26,8 +26,8 @@ pub(super) struct Link {
     pub(super) checksum: u128,
 }
 
-/// Sizes of the keys and values of a tree in bytes, if they are fixed. The default fits the lists of
-/// tables and the table with the rows.
+/// A tree's key and value sizes in bytes, if they are fixed. The default applies to the table lists and to the table
+/// that holds the rows.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Widths {
     key: Option<usize>,
@@ -36,7 +36,7 @@ pub(super) struct Widths {
 
 /// The contents of a page.
 pub(super) enum Node<'a> {
-    /// A key is at least as great as all keys of the child before it, and less than those of the next one.
+    /// Each key is greater than or equal to all keys in the child before it, and less than those in the next one.
     Branch {
         children: Vec<Link>,
         keys: Vec<&'a [u8]>,
@@ -54,19 +54,19 @@ impl Link {
         Link { offset: page * PAGE_BYTES as u64, bytes: PAGE_BYTES << order, checksum: u128::from_le_bytes(checksum) }
     }
 
-    /// The root of a tree at this offset, if the flag at the other offset is set.
+    /// Reads the tree root at `offset`, if the flag at offset `flag` is set.
     fn root(bytes: &[u8], flag: usize, offset: usize) -> Option<Self> {
         (*bytes.get(flag)? != 0).then_some(Link::new(array(bytes, offset)?, array(bytes, offset + 8)?))
     }
 }
 
-/// Whether the fields of the header that no checksum covers describe the layout that [`Link`] assumes.
+/// Whether the header fields that no checksum covers describe the layout that [`Link`] assumes.
 pub(super) fn has_known_layout(header: &[u8; HEADER_BYTES]) -> bool {
     let layout = [PAGE_BYTES as u32, 0, REGION_PAGES].map(u32::to_le_bytes);
     header.starts_with(b"redb\x1a\n\xa9\r\n") && header[12..].starts_with(layout.as_flattened())
 }
 
-/// The slot of the last commit.
+/// The last commit's slot.
 pub(super) fn slot(header: &[u8; HEADER_BYTES]) -> Vec<u8> {
     header[SLOTS + usize::from(header[FLAGS] & 1) * SLOT_BYTES..][..SLOT_BYTES].to_vec()
 }
@@ -75,18 +75,18 @@ pub(super) fn is_whole_slot(slot: &[u8]) -> bool {
     slot.split_last_chunk().is_some_and(|(fields, found)| xxh3_128(fields) == u128::from_le_bytes(*found))
 }
 
-/// The roots of the two lists of tables: those of the program, and those of redb.
+/// The roots of the two table lists: the application's, and redb's own.
 pub(super) fn lists(slot: &[u8]) -> [Option<Link>; 2] {
     [Link::root(slot, 1, 8), Link::root(slot, 2, 40)]
 }
 
-/// Reads a value in a list of tables. `None` if the table is empty.
+/// Parses a value in a table list. Returns `None` if the table is empty.
 pub(super) fn table(definition: &[u8]) -> Option<(Link, Widths)> {
     let width = |flag: usize| number(definition, flag + 1).filter(|_| definition[flag] != 0);
     Some((Link::root(definition, 9, 10)?, Widths { key: width(42), value: width(47) }))
 }
 
-/// The checksum of a page. `None` if the page is malformed.
+/// A page's checksum, or `None` if the page is malformed.
 pub(super) fn checksum(page: &[u8], widths: Widths) -> Option<u128> {
     page.get(..used_bytes(page, widths)?).map(xxh3_128)
 }
@@ -115,7 +115,7 @@ struct Column {
     /// Offset of the first item.
     start: usize,
     width: Option<usize>,
-    /// Offset of the table with the end of each item. It exists only without a fixed width.
+    /// Offset of the table of item end offsets, which only exists if the width is not fixed.
     ends: usize,
 }
 
@@ -135,7 +135,7 @@ impl Column {
     }
 }
 
-/// The keys of a page, and its values if it is a leaf.
+/// A page's keys, and its values if it is a leaf.
 fn columns(page: &[u8], widths: Widths) -> Option<(Column, Option<Column>)> {
     let count = usize::from(u16::from_le_bytes(array(page, 2)?));
     let [key_ends, value_ends] = [widths.key, widths.value].map(|width| if width.is_none() { 4 * count } else { 0 });

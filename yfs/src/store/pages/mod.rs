@@ -1,8 +1,8 @@
 //! Verifies each page of a database file before it is used.
 //!
-//! A file of redb is a Merkle tree: the header has the checksums of the roots, and each page has those of
-//! its children. redb compares them only in a repair. So a damaged inner page would lead a search to the
-//! wrong leaf, and a row would seem to be absent.
+//! A redb file is a Merkle tree: the header holds the roots' checksums, and each page holds those of its children.
+//! However, redb only checks them during a repair, so a damaged inner page would send a lookup to the wrong leaf, and a
+//! row would appear to be missing.
 //!
 //! A check at startup would have to read the whole file, and would miss later damage.
 

@@ -1,4 +1,4 @@
-//! Reads the trees of a database file directly, without redb and its cache.
+//! Reads a database file's trees directly, bypassing redb and its cache.
 
 use std::fs::File;
 use std::io;
@@ -7,9 +7,9 @@ use std::os::unix::fs::FileExt;
 
 use super::format::{self, HEADER_BYTES, Link, Node, PAGE_BYTES, Widths};
 
-/// What a walk finds, in the order of the keys. An error of the visitor ends the walk.
+/// What a walk finds, in key order. The walk stops if the visitor returns an error.
 pub(crate) enum Found<'a> {
-    /// A verified page with its offset.
+    /// A verified page and its offset.
     Page(u64, &'a [u8]),
     /// A key and its value in a verified page.
     Row(&'a [u8], &'a [u8]),
@@ -21,12 +21,12 @@ pub(crate) enum Found<'a> {
 
 pub(super) type Visitor<'a> = &'a mut dyn FnMut(Found<'_>) -> io::Result<()>;
 
-/// A visitor that ends the walk at the first damage.
+/// A visitor that stops the walk at the first damage.
 pub(super) fn strictly(found: Found<'_>) -> io::Result<()> {
     if let Found::Damage(error) = found { Err(error) } else { Ok(()) }
 }
 
-/// Visits all rows of a file that no process writes.
+/// Visits all rows in a file that no process is writing to.
 pub(crate) fn walk_rows(file: &File, visit: Visitor<'_>) -> io::Result<()> {
     walk_last_commit(file, &header(file)?, None, visit)
 }
@@ -43,7 +43,7 @@ fn read_at(file: &File, bytes: &mut [u8], offset: u64) -> io::Result<()> {
     })
 }
 
-/// Visits the leaves of the program's tables that may have keys in this range, or all of them.
+/// Visits the leaves of the application's tables that may have keys in this range, or all leaves.
 pub(super) fn walk_last_commit(
     file: &File,
     header: &[u8; HEADER_BYTES],
@@ -61,7 +61,7 @@ pub(super) fn walk_last_commit(
     tables(file, list, visit)?.into_iter().try_for_each(|(root, widths)| walk(file, root, widths, keys, visit))
 }
 
-/// Returns the roots of the tables in a list. The visitor gets everything except for rows.
+/// Returns the roots of the tables in a list. The visitor sees everything except rows.
 pub(super) fn tables(file: &File, list: Option<Link>, visit: Visitor<'_>) -> io::Result<Vec<(Link, Widths)>> {
     let mut tables = Vec::new();
     let mut note = |found: Found<'_>| {
@@ -73,9 +73,8 @@ pub(super) fn tables(file: &File, list: Option<Link>, visit: Visitor<'_>) -> io:
     Ok(tables)
 }
 
-/// Visits the pages and rows of the B-tree below `link`, in the order of the keys. With a `range`, it skips the
-/// subtrees that cannot have such a key. A page that cannot be repaired is reported as a gap, and the walk continues
-/// after it.
+/// Visits the pages and rows of the B-tree below `link`, in key order. With a `range`, it skips subtrees that cannot
+/// contain such a key. A page that cannot be repaired is reported as a gap, and the walk continues after it.
 pub(super) fn walk(
     file: &File,
     link: Link,
@@ -93,7 +92,7 @@ pub(super) fn walk(
             }
         }
         Node::Branch { children, keys } => {
-            // The keys separate the children, so there is one more child than keys.
+            // The keys separate the children, so there is one more child than there are keys.
             let child_for = |wanted: &[u8]| keys.partition_point(|key| *key < wanted);
             let wanted = match range {
                 Some(range) => child_for(range.start)..=child_for(range.end),
@@ -122,13 +121,13 @@ fn read_page(file: &File, link: Link, widths: Widths, visit: Visitor<'_>) -> io:
     }
 
     visit(Found::Damage(damaged(link.offset)))?;
-    // The flipped bit may be in the fields that give the used length, so the search has a lower bound.
+    // The flipped bit may be in the fields that determine the used length, so always search a minimum length.
     let suspect_bytes = format::used_bytes(&page, widths).unwrap_or(0).max(PAGE_BYTES);
     let is_corrected = correct(&mut page, suspect_bytes, is_whole);
     Ok(if is_corrected { Some(page) } else { None })
 }
 
-/// Tries each bit of the first `suspect_bytes`. A checksum has 128 bits, so a match is the original.
+/// Tries flipping each bit in the first `suspect_bytes`. The checksum has 128 bits, so a match must be the original.
 fn correct(bytes: &mut [u8], suspect_bytes: usize, is_whole: impl Fn(&[u8]) -> bool) -> bool {
     (0..8 * suspect_bytes.min(bytes.len())).any(|bit| {
         bytes[bit / 8] ^= 1 << (bit % 8);

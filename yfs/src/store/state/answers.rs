@@ -1,4 +1,4 @@
-//! Answers the questions of mounts from an image of the store.
+//! Answers mounts' queries from an image of the store.
 
 use super::image::{Image, Object};
 use super::keys::{self, Key, Part};
@@ -9,10 +9,10 @@ use crate::model::limits::{BLOCK_BYTES, BLOCKS_MAX, ENTRIES_MAX};
 use crate::model::ranges::{RangeLock, Ranges};
 use crate::model::service::{Ask, Block, FoundInode, StoreAnswer};
 
-/// Largest size of all answers to a request in bytes. They must fit into a frame.
+/// Maximum total size of the answers to one request, in bytes. They must fit in a frame.
 const ANSWERS_MAX_BYTES: usize = 3 << 20;
 
-/// Answers all questions. Returns `None` if the answers do not fit into a frame.
+/// Answers all queries. Returns `None` if the answers do not fit in a frame.
 pub(crate) fn answer(head: &Head, image: &Image, asks: Vec<Ask>) -> Option<Vec<StoreAnswer>> {
     let mut size_bytes = 0;
     let mut answers = Vec::with_capacity(asks.len());

@@ -11,13 +11,13 @@ use super::keys::{self, Key, Part};
 use crate::model::change::ExtentId;
 use crate::model::inode::{Extra, Ino};
 
-/// Most problems that are reported.
+/// Maximum number of problems to report.
 pub(crate) const PROBLEMS_MAX: usize = 1000;
 
-/// Checks the rows of a file system. It keeps about 100 bytes for each inode.
+/// Checks a file system's rows, using about 100 bytes of memory per inode.
 #[derive(Debug, Default)]
 pub(crate) struct Checker {
-    /// Removed inodes of which objects are left.
+    /// Removed inodes that still have objects left.
     dying: imbl::OrdSet<Ino>,
     /// The inodes, in order.
     inodes: Vec<Seen>,
@@ -39,9 +39,9 @@ struct Seen {
 #[derive(Debug)]
 struct Directory {
     parent: Ino,
-    /// Number of entries that the inode states.
+    /// Number of entries according to the inode.
     counted: u64,
-    /// Its entries, and the directories among them.
+    /// Number of entries found, and how many of them are directories.
     entries: u64,
     directories: u32,
 }
@@ -49,15 +49,15 @@ struct Directory {
 #[derive(Clone, Copy, Debug)]
 struct Named {
     names: u32,
-    /// Type in the entries, or 0 if they disagree.
+    /// The type according to the entries, or 0 if they disagree.
     kind: u32,
-    /// The directory that contains the name that was found last.
+    /// The directory that contains the most recently found name.
     parent: Ino,
 }
 
 impl Checker {
-    /// Checks the next row, and notes its problem. The rows must come in the order of the keys: the head, the objects
-    /// of each inode, and then the use of each extent.
+    /// Checks the next row, and records any problem. Rows must arrive in key order: the head, each inode's objects, and
+    /// then each extent's usage.
     pub(crate) fn add(&mut self, key: &Bytes, value: &[u8]) {
         let problem = if *key == keys::HEAD {
             self.add_head(value)
@@ -66,7 +66,7 @@ impl Checker {
         } else if let Some(key) = Key::from_bytes(key) {
             self.add_object(key, postcard::from_bytes(value).ok())
         } else {
-            // The row with a file's number of blocks is not checked.
+            // The row with a file's block count is not checked.
             None
         };
 
@@ -77,7 +77,7 @@ impl Checker {
         }
     }
 
-    /// Notes the removed inodes that the head lists. Returns a problem if the head cannot be decoded.
+    /// Records the removed inodes that the head lists. Returns a problem if the head cannot be decoded.
     fn add_head(&mut self, value: &[u8]) -> Option<String> {
         match Saved::decode(value) {
             Ok(saved) => {
@@ -88,9 +88,9 @@ impl Checker {
         }
     }
 
-    /// Returns a problem if an extent's number of used blocks differs from what the files refer to.
+    /// Returns a problem if an extent's used block count differs from what the files refer to.
     fn add_extent_use(&mut self, extent: ExtentId, value: &[u8]) -> Option<String> {
-        // The number is reset, so that `finish` finds the extents that lack this row.
+        // Reset the count, so that `finish` can find the extents that lack this row.
         let found = match self.extents.get_mut(&extent) {
             Some((_, blocks)) => std::mem::take(blocks),
             None => 0,
@@ -163,7 +163,7 @@ impl Checker {
     }
 }
 
-/// Compares an inode with the entries that name it. Returns the first contradiction.
+/// Compares an inode with the entries that refer to it, and returns the first inconsistency.
 fn problem_of(seen: &Seen, named: Option<Named>) -> Option<String> {
     let Seen { ino, kind, links, .. } = *seen;
     if let Some(named) = named
@@ -182,15 +182,15 @@ fn problem_of(seen: &Seen, named: Option<Named>) -> Option<String> {
     None
 }
 
-/// Checks that a directory has exactly one name, which is in its parent, and that it counts its entries and links
-/// correctly. Returns the first contradiction.
+/// Checks that a directory has exactly one name, which is in its parent, and that its entry and link counts are
+/// correct. Returns the first inconsistency.
 fn problem_of_directory(seen: &Seen, directory: &Directory, named: Option<Named>) -> Option<String> {
     let Seen { ino, links, .. } = *seen;
     let Directory { parent, counted, entries, directories } = *directory;
-    // No entry names the root.
+    // No entry refers to the root.
     let names = if ino == Ino::ROOT { 1 } else { named.map_or(0, |named| named.names) };
     if links == 0 && entries == 0 && names == 0 {
-        // Removed, but a program still uses it.
+        // Removed, but still in use by an application.
         return None;
     }
 
@@ -204,7 +204,7 @@ fn problem_of_directory(seen: &Seen, directory: &Directory, named: Option<Named>
         return Some(format!("directory {ino}: the entry count is {counted}, but should be {entries}"));
     }
 
-    // The links of a directory are its name, its own ".", and the ".." of each subdirectory.
+    // A directory's links are its name, its own ".", and the ".." in each subdirectory.
     let found = 2 + directories;
     if links != found {
         return Some(format!("directory {ino}: the link count is {links}, but should be {found}"));

@@ -1,7 +1,7 @@
-//! Keeps the state of an upgraded store in a database.
+//! Keeps an upgraded store's state in a database.
 //!
-//! From time to time, the recent changes are written in one transaction: a *checkpoint*. The
-//! snapshot in `rsm` is only a *marker*, which names the file system and an op.
+//! From time to time, the recent changes are written in a single transaction, called a *checkpoint*. The snapshot in
+//! `rsm` is then only a *marker*, which identifies the file system and an op.
 //!
 //! ```text
 //! "YFS" | format, 2 | id of the file system | op
@@ -11,10 +11,10 @@
 //!
 //! - **Y7.** The database holds exactly the state after one committed op. A checkpoint is atomic, and so
 //!   is the switch to a copy of another member's database.
-//! - **Y8.** A member stores or installs a marker only if its database durably includes that op. So
-//!   `rsm` releases only log entries that the database has.
-//! - **Y9.** A member skips the ops that its database includes. It uses a database only after a marker or
-//!   the command `Upgrade` has named its id.
+//! - **Y8.** A member only stores or installs a marker if its database durably includes that op, so `rsm` only releases
+//!   log entries that the database has.
+//! - **Y9.** A member skips the ops that its database includes. It only uses a database once a marker or the `Upgrade`
+//!   command has specified its id.
 //! - **Y10.** Answers and hashes do not depend on when checkpoints happen. Each page is verified when it
 //!   is read. A failed read stops the member and never becomes an answer, not even the absence of a row.
 
@@ -33,42 +33,42 @@ use super::rows::{Base, Changes, Rows};
 use crate::model::service::{Marker, Totals};
 
 const MARKER_START: &[u8; 4] = b"YFS\x02";
-/// First byte of [`Saved`].
+/// The format version, stored as the first byte of [`Saved`].
 const FORMAT: u8 = 2;
-/// The same if blocks can have patches. Older versions refuse it.
+/// The format version if blocks can have patches. Older versions of yfs reject it.
 const FORMAT_WITH_PATCHES: u8 = 3;
-/// The same if mounts can also replay their logs. [`Removed`] then follows the other fields.
+/// The format version if mounts can also replay their logs. [`Removed`] then follows the other fields.
 const FORMAT_WITH_REPLAYS: u8 = 4;
 
-/// A checkpoint begins when the recent changes take this much memory, in bytes.
+/// A checkpoint starts when the recent changes take up this much memory, in bytes.
 const CHANGES_BYTES: usize = 32 << 20;
-/// A checkpoint begins after commands of this size, in bytes. It limits the time of a restart.
+/// A checkpoint starts after this many bytes of commands, which limits how long a restart takes.
 const COMMANDS_BYTES: usize = 8 << 20;
-/// Execution waits for the running checkpoint when the recent changes take this much memory, in bytes.
+/// Execution waits for the running checkpoint when the recent changes take up this much memory, in bytes.
 const CHANGES_MAX_BYTES: usize = 512 << 20;
 
-/// The database of a member.
+/// A member's database.
 pub(crate) trait Disk: Debug + Send {
-    /// The last checkpoint, if it belongs to this file system and includes the op.
+    /// Returns the latest checkpoint, if it belongs to this file system and includes the op.
     fn open(&mut self, marker: Marker) -> Option<Arc<dyn Base>>;
 
-    /// Whether [`Disk::fetch`] would return at once. If not, a copy from another member begins.
+    /// Whether [`Disk::fetch`] would return immediately. If not, this starts copying from another member.
     fn prepare(&mut self, marker: Marker) -> bool;
 
     /// Like [`Disk::open`], but waits for a copy from another member if necessary.
     fn fetch(&mut self, marker: Marker) -> Result<Arc<dyn Base>, String>;
 
-    /// Begins a checkpoint. The first one of a file system starts from an empty database.
+    /// Starts a checkpoint. A file system's first checkpoint starts from an empty database.
     fn write(&mut self, changes: Changes, is_first: bool);
 
-    /// The checkpoint that was begun, if it is durable.
+    /// Returns the checkpoint that was started, if it is durable.
     fn written(&mut self, waits: bool) -> Option<Arc<dyn Base>>;
 }
 
-/// How far the state and the database are.
+/// How far the state and the database have advanced.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
-    /// Last op that `rsm` has passed.
+    /// Last op that `rsm` has delivered.
     pub(super) applied: u64,
     /// Last op that the state includes.
     pub(super) included: u64,
@@ -78,11 +78,11 @@ pub(super) struct Progress {
     durable: u64,
     /// Op of the checkpoint that is being written.
     writing: Option<u64>,
-    /// Size of the commands since the last checkpoint began, in bytes.
+    /// Total size of the commands since the last checkpoint started, in bytes.
     command_bytes: usize,
 }
 
-/// The row with everything except for the objects.
+/// The row that holds everything except the objects.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Saved {
     format: u8,
@@ -144,30 +144,30 @@ impl Marker {
         [&MARKER_START[..], &keys::encode(&self)].concat()
     }
 
-    /// `None` if the snapshot is not a marker.
+    /// Returns `None` if the snapshot is not a marker.
     pub(super) fn from_snapshot(snapshot: &[u8]) -> Option<Self> {
         postcard::from_bytes(snapshot.strip_prefix(MARKER_START)?).ok()
     }
 }
 
 impl Store {
-    /// The marker for the ops that `rsm` has passed. `None` without a database.
+    /// The marker for the ops that `rsm` has delivered, or `None` without a database.
     pub(super) fn marker(&self) -> Option<Marker> {
         self.head.upgraded.as_ref().map(|upgraded| Marker { id: upgraded.id, op: self.progress.applied })
     }
 
-    /// All rows of the present state, as a checkpoint would have them.
+    /// All rows of the current state, as a checkpoint would store them.
     pub(crate) fn all_rows(&self) -> Rows {
         let mut rows = self.image.rows.clone();
         rows.set(keys::HEAD, Some(Saved::new(self.progress.included, &self.head, &self.image).encode()));
         rows
     }
 
-    /// Starts and ends checkpoints after a command of this size.
+    /// Starts and finishes checkpoints as needed, after a command of this size.
     pub(super) fn after_command(&mut self, bytes: usize) {
         let Some(marker) = self.marker() else { return };
         let is_new = self.progress.durable == 0 && self.progress.writing.is_none();
-        // The member may have executed the upgrade before its restart (Y9).
+        // The member may have executed the upgrade before it restarted (Y9).
         if is_new && let Some(base) = self.disk.open(marker) {
             return self.adopt(base).expect("the disk has read the head");
         }
@@ -179,13 +179,14 @@ impl Store {
         }
     }
 
-    /// Begins a checkpoint, unless one is running or the database has everything.
+    /// Starts a checkpoint, unless one is running or the database is up to date.
     pub(crate) fn checkpoint(&mut self) {
         self.finish_checkpoint(false);
         let Progress { included, durable, writing, .. } = self.progress;
         let Some(Marker { id, .. }) = self.marker().filter(|_| writing.is_none()) else { return };
         if durable == included {
-            // The disk may have moved the checkpoint to a smaller file. The old one takes space while it is open.
+            // The disk may have moved the checkpoint to a smaller file, and the old one takes up space while it is
+            // open.
             self.disk.open(Marker { id, op: durable }).into_iter().for_each(|base| self.image.rows.rebase(base));
         } else {
             self.image.rows = self.all_rows();
@@ -206,7 +207,7 @@ impl Store {
         }
     }
 
-    /// The next part of a marker. It is empty until the database includes the op (Y8).
+    /// Returns the next part of a marker, which is empty until the database includes the op (Y8).
     pub(super) fn marker_part(&mut self, marker: Marker) -> SnapshotPart {
         self.finish_checkpoint(false);
         if self.progress.durable >= marker.op {
@@ -223,7 +224,7 @@ impl Store {
         self.adopt(base)
     }
 
-    /// Replaces the state by that of a checkpoint.
+    /// Replaces the state with that of a checkpoint.
     fn adopt(&mut self, base: Arc<dyn Base>) -> Result<(), String> {
         let saved = Saved::read(&*base)?;
         self.head = saved.head();

@@ -1,6 +1,6 @@
-//! The objects of the file system at one moment.
+//! The file system's objects at one point in time.
 //!
-//! A copy takes constant time and never changes, as that of [`Rows`].
+//! As with [`Rows`], cloning takes constant time, and the clone is unaffected by later changes.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -15,14 +15,14 @@ use crate::model::patches::{Patched, Patches, overwrite};
 use crate::model::ranges::{RangeLock, Ranges};
 use crate::model::service::{Block, Totals};
 
-/// Space that each object takes beside its text and data, in bytes. It covers keys and map nodes.
+/// Per-object overhead on top of its text and data, in bytes, which covers keys and map nodes.
 const OBJECT_BYTES: u64 = 100;
 
-/// The value of a part. The variant is the same as that of the key's [`Part`].
+/// The value of a part. Its variant matches that of the key's [`Part`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Object {
     Inode(Box<Known>),
-    /// Locks on ranges of a file.
+    /// A file's byte-range locks.
     Ranges(Ranges),
     Attribute(Bytes),
     Entry(Entry),
@@ -34,7 +34,7 @@ pub(crate) enum Object {
 }
 
 impl Object {
-    /// The blocks of an extent that it needs.
+    /// The extent blocks that this object depends on.
     pub(crate) fn run(&self) -> Option<Run> {
         match *self {
             Object::Run(run) => Some(run),
@@ -44,11 +44,11 @@ impl Object {
     }
 }
 
-/// Consecutive blocks of a file that are consecutive in an extent.
+/// Consecutive blocks of a file that are also consecutive in an extent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Run {
     pub(crate) extent: ExtentId,
-    /// Number of the first block in the extent.
+    /// Index of the first block within the extent.
     pub(crate) first: u32,
     /// Number of blocks.
     pub(crate) count: u32,
@@ -61,16 +61,16 @@ pub(crate) struct Known {
     pub(crate) lock: LockAge,
 }
 
-/// Tells which of two locks is newer: the number of the lock service, then the fencing token.
+/// Orders locks by age: first by lock service number, then by fencing token.
 pub(crate) type LockAge = (u32, Token);
 
-/// How much of an extent files use.
+/// How much of an extent is used by files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ExtentUse {
-    /// Blocks that are in use.
+    /// Number of blocks in use.
     pub(crate) used: u32,
-    /// All its blocks. A snapshot of format 1 lacks this number, so it may be too small, and may differ
-    /// between members. No answer to a command depends on it.
+    /// Total number of blocks. Format 1 snapshots do not include this, so it may be too small, and may differ between
+    /// members. No command's result depends on it.
     pub(crate) blocks: u32,
 }
 
@@ -79,7 +79,7 @@ pub(crate) struct ExtentUse {
 pub(crate) struct Image {
     pub(crate) rows: Rows,
     pub(crate) totals: Totals,
-    /// Extents that have lost their last use. This is not part of the replicated state.
+    /// Extents that are no longer used by any file. This is not part of the replicated state.
     pub(super) dropped: imbl::Vector<ExtentId>,
 }
 
@@ -88,7 +88,7 @@ impl Image {
         Image { rows, totals, dropped: imbl::Vector::new() }
     }
 
-    /// The objects of the rows from `from` up to `to`, in order.
+    /// The objects in the rows from `from` up to `to`, in order.
     pub(crate) fn range(&self, from: Bytes, to: Bytes) -> impl Iterator<Item = (Key, Object)> {
         let rows = self.rows.range(from, to, Order::Ascending);
         rows.filter_map(|(key, value)| Some((Key::from_bytes(&key)?, decode(&value))))
@@ -121,7 +121,7 @@ impl Image {
         }
     }
 
-    /// Number of the blocks of a file that are not holes.
+    /// Number of blocks in a file that are not holes.
     pub(crate) fn block_count(&self, ino: Ino) -> u32 {
         self.rows.get(&keys::block_count(ino)).map_or(0, |value| decode(&value))
     }
@@ -143,7 +143,7 @@ impl Image {
         found
     }
 
-    /// The run that begins before a block and contains it.
+    /// The run that starts before a block and contains it.
     fn run_over(&self, ino: Ino, block: u32) -> Option<(u32, Object)> {
         let [from, to] = [block.saturating_sub(EXTENT_MAX_BLOCKS), block].map(|at| Key::new(ino, Part::Block(at)));
         let (key, value) = self.rows.range(from.to_bytes(), to.to_bytes(), Order::Descending).next()?;
@@ -153,7 +153,7 @@ impl Image {
         }
     }
 
-    /// The blocks and runs that begin from `first` up to `end`.
+    /// The blocks and runs that start in the range from `first` up to `end`.
     fn objects_in(&self, ino: Ino, first: u32, end: u32) -> impl Iterator<Item = (u32, Object)> {
         self.parts(ino, Part::Block(first), Part::Block(end)).filter_map(|(key, object)| match key.part {
             Part::Block(block) => Some((block, object)),
@@ -166,7 +166,7 @@ impl Image {
         self.rows.range(keys::EXTENTS, keys::END, Order::Ascending).filter_map(|(key, _)| keys::extent(&key))
     }
 
-    /// `None` if no file refers to the extent.
+    /// Returns `None` if no file refers to the extent.
     pub(crate) fn extent_use(&self, extent: ExtentId) -> Option<ExtentUse> {
         self.rows.get(&keys::of_extent(extent)).map(|value| decode(&value))
     }
@@ -175,8 +175,7 @@ impl Image {
         self.extent_use(extent).is_some()
     }
 
-    /// Sets or removes an object. Also updates what is derived from the objects: the totals, the file's number of
-    /// blocks, and the use of extents.
+    /// Sets or removes an object, and updates the derived data: the totals, the file's block count, and extent usage.
     pub(crate) fn set(&mut self, key: Key, object: Option<Object>) {
         let row = key.to_bytes();
         let before: Option<Object> = self.rows.get(&row).map(|value| decode(&value));
@@ -192,7 +191,7 @@ impl Image {
             self.rows.set(keys::block_count(key.ino), value);
         }
 
-        // The new use comes first, so that an extent that both objects use is not dropped in between.
+        // Count the new object first, so that an extent that both objects use is not dropped in between.
         if let Some(run) = object.as_ref().and_then(Object::run) {
             self.change_use(run.extent, |was| ExtentUse {
                 used: was.used + run.count,
@@ -215,7 +214,7 @@ impl Image {
         totals.extent_bytes = totals.extent_bytes + start_of(is.blocks) - start_of(was.blocks);
     }
 
-    /// Removes at most `limit` objects of an inode, the inode itself first. Returns whether none is left.
+    /// Removes up to `limit` of an inode's objects, starting with the inode itself. Returns whether none are left.
     pub(crate) fn remove_inode(&mut self, ino: Ino, limit: usize) -> bool {
         let parts = self.range(Key::new(ino, Part::Inode).to_bytes(), keys::block_count(ino));
         let keys: Vec<Key> = parts.map(|(key, _)| key).take(limit.saturating_add(1)).collect();
@@ -224,8 +223,8 @@ impl Image {
         is_all
     }
 
-    /// Overwrites a part of a block. An extent never changes, so a block in an extent gets a *patch*: the new bytes are
-    /// stored beside the reference to the extent.
+    /// Overwrites part of a block. Extents are immutable, so a block in an extent gets a *patch*, which stores the new
+    /// bytes alongside the reference to the extent.
     pub(crate) fn write(&mut self, ino: Ino, block: u32, offset: usize, bytes: &Bytes) {
         let at = |block: u32| Key::new(ino, Part::Block(block));
         let found =
@@ -233,7 +232,7 @@ impl Image {
         let mut patched = match found {
             Some((_, Object::Patched(patched))) => patched,
             Some((start, Object::Run(run))) => self.split_run(ino, start, run, block),
-            // The row has the bytes of the block itself, or the block is a hole.
+            // Either the row holds the block's bytes directly, or the block is a hole.
             found => {
                 let mut whole = if let Some((_, Object::Block(before))) = found { before.into() } else { Vec::new() };
                 overwrite(&mut whole, offset, bytes);
@@ -242,7 +241,7 @@ impl Image {
         };
 
         patched.patches.add(offset, bytes);
-        // Patches that cover the whole block do not need the extent.
+        // If the patches cover the whole block, the extent is no longer needed.
         let object = match patched.patches.whole() {
             Some(whole) => Object::Block(whole),
             None => Object::Patched(patched),
@@ -250,13 +249,13 @@ impl Image {
         self.set(at(block), Some(object));
     }
 
-    /// Splits the run that begins at `start` around one of its blocks. Returns that block without patches. The caller
-    /// must store it, which also replaces the run if `block` is its first one.
+    /// Splits the run that starts at `start` around one of its blocks, and returns that block without patches. The
+    /// caller must store it, which also replaces the run if `block` is its first block.
     fn split_run(&mut self, ino: Ino, start: u32, run: Run, block: u32) -> Patched {
         let blocks_before = block - start;
         let index = run.first + blocks_before;
 
-        // A part of the run remains after each step, so the extent stays in use all the time.
+        // Part of the run remains after each step, so the extent stays in use throughout.
         if blocks_before + 1 < run.count {
             let rest = Run { first: index + 1, count: run.count - blocks_before - 1, ..run };
             self.set(Key::new(ino, Part::Block(block + 1)), Some(Object::Run(rest)));
@@ -273,14 +272,14 @@ impl Image {
         self.set(Key::new(ino, Part::Block(block)), Some(Object::Block(bytes)));
     }
 
-    /// Replaces blocks by those of an extent.
+    /// Replaces blocks with those of an extent.
     pub(crate) fn set_run(&mut self, ino: Ino, first: u32, run: Run) {
         self.remove_blocks(ino, first, first + run.count);
         self.set(Key::new(ino, Part::Block(first)), Some(Object::Run(run)));
     }
 
-    /// Removes the blocks from `first` up to `end`. A run that is only partly in this range keeps its
-    /// other blocks. A *run* has consecutive blocks in one extent, and is stored under the key of the first.
+    /// Removes the blocks from `first` up to `end`. A run that is only partly in this range keeps its other blocks. A
+    /// run consists of consecutive blocks in one extent, and is stored under the first block's key.
     fn remove_blocks(&mut self, ino: Ino, first: u32, end: u32) {
         let objects = self.run_over(ino, first).into_iter().chain(self.objects_in(ino, first, end));
         let run_of = |object| if let Object::Run(run) = object { Some(run) } else { None };
@@ -293,7 +292,7 @@ impl Image {
                 continue;
             };
 
-            // The part behind the range is stored first, so that the extent stays in use all the time.
+            // Store the part after the range first, so that the extent stays in use throughout.
             if start + run.count > end {
                 let removed = end - start;
                 let rest = Run { first: run.first + removed, count: run.count - removed, ..run };
@@ -307,14 +306,14 @@ impl Image {
         }
     }
 
-    /// Replaces the bytes from `from` up to `to` by zeros. A block in an extent is removed even if it is covered only
-    /// partly, unless it is patched. The mount sends the rest of such a block in the same record.
+    /// Zeroes the bytes from `from` up to `to`. A block in an extent is removed even if it is only partly covered,
+    /// unless it is patched. The mount sends the remainder of such a block in the same record.
     pub(crate) fn clear(&mut self, ino: Ino, from: u64, to: u64) {
         let mut first = block_of(from);
         let mut end = block_of(to.saturating_add(BLOCK_BYTES as u64 - 1));
 
-        // An older mount does not know that a patched block is in an extent, and does not send its rest. So a patched
-        // block at either edge gets zeros as a patch, and is excluded from the removal.
+        // An older mount does not know that a patched block is in an extent, and does not send its remainder. A patched
+        // block at either edge therefore gets the zeros as a patch, and is not removed.
         if first < end {
             let keeps_first = self.clear_patched(ino, first, from, to);
             first += u32::from(keeps_first);
@@ -327,7 +326,7 @@ impl Image {
             return;
         }
 
-        // A plain block at either edge keeps its bytes outside of the range. They are put back after the removal.
+        // A plain block at either edge keeps its bytes outside the range, which are put back after the removal.
         let edges = [first, end.saturating_sub(1)].map(|edge| match self.get(ino, Part::Block(edge)) {
             Some(Object::Block(bytes)) => cleared(&bytes, start_of(edge), from, to).map(|left| (edge, left)),
             _ => None,
@@ -338,7 +337,7 @@ impl Image {
         }
     }
 
-    /// Writes zeros into a patched block that is cleared only partly. Returns whether it is such a block.
+    /// Writes zeros into a patched block that is only partly cleared. Returns whether it is such a block.
     fn clear_patched(&mut self, ino: Ino, block: u32, from: u64, to: u64) -> bool {
         let [from, to] = [from, to].map(|at| at.saturating_sub(start_of(block)).min(BLOCK_BYTES as u64) as usize);
         let is_part = to - from < BLOCK_BYTES && matches!(self.get(ino, Part::Block(block)), Some(Object::Patched(_)));
@@ -349,7 +348,7 @@ impl Image {
     }
 }
 
-/// What one object adds to the counters of the image.
+/// What one object contributes to the image's counters.
 #[derive(Default)]
 struct Footprint {
     bytes: u64,

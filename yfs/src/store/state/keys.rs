@@ -1,10 +1,10 @@
-//! The keys of the rows. Numbers are big endian, so keys sort as bytes.
+//! Row keys. Numbers are big-endian, so that keys sort bytewise.
 //!
-//! | key | value, in the format of postcard |
+//! | key | value, encoded with postcard |
 //! |---|---|
-//! | 0 | `Saved`: the op of the checkpoint, and the head |
+//! | 0 | `Saved`: the checkpoint's op, and the head |
 //! | 1, inode, 0 to 4, name or block | `Object` |
-//! | 1, inode, 5 | number of blocks of the file that are not holes |
+//! | 1, inode, 5 | number of blocks in the file that are not holes |
 //! | 2, mount, number | `ExtentUse` |
 
 use bytes::Bytes;
@@ -20,7 +20,7 @@ pub(crate) const EXTENTS: Bytes = Bytes::from_static(&[2]);
 /// Greater than all keys.
 pub(crate) const END: Bytes = Bytes::from_static(&[3]);
 
-/// Identifies an object. All objects of an inode are neighbours.
+/// Identifies an object. All of an inode's objects are adjacent in key order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct Key {
     pub(crate) ino: Ino,
@@ -52,7 +52,7 @@ impl Key {
         }
     }
 
-    /// `None` if the row is not an object.
+    /// Returns `None` if the row is not an object.
     pub(crate) fn from_bytes(key: &Bytes) -> Option<Self> {
         let (ino, rest) = key.strip_prefix(&*OBJECTS)?.split_first_chunk()?;
         let part = match rest.split_first()? {
@@ -71,7 +71,7 @@ fn of_inode(ino: Ino, kind: u8, rest: &[u8]) -> Bytes {
     [&*OBJECTS, &ino.0.to_be_bytes(), &[kind], rest].concat().into()
 }
 
-/// Key of the number of a file's blocks. It follows all objects of the inode.
+/// The key for a file's block count, which sorts after all of the inode's objects.
 pub(crate) fn block_count(ino: Ino) -> Bytes {
     of_inode(ino, 5, &[])
 }
@@ -80,7 +80,7 @@ pub(crate) fn of_extent(extent: ExtentId) -> Bytes {
     [&*EXTENTS, &extent.mount.0.to_be_bytes(), &extent.number.to_be_bytes()].concat().into()
 }
 
-/// `None` if the row is not that of an extent.
+/// Returns `None` if the row does not describe an extent.
 pub(crate) fn extent(key: &[u8]) -> Option<ExtentId> {
     let (mount, number) = key.strip_prefix(&*EXTENTS)?.split_first_chunk()?;
     Some(ExtentId { mount: MountId(u64::from_be_bytes(*mount)), number: u64::from_be_bytes(number.try_into().ok()?) })

@@ -1,34 +1,30 @@
-//! The replicated state machine of the store.
+//! The store's replicated state machine.
 //!
-//! A mount keeps the records of its operations in memory, in order, and sends them in numbered
-//! commits. The store makes the changes of a record in one step. So after a crash of the mount, its
-//! last records may be missing, but no record is partial and none is missing in between. Only a
-//! large write or truncation has several records.
+//! A mount keeps the records of its operations in memory, in order, and sends them in numbered commits. The store
+//! applies each record atomically, so if the mount crashes, its last records may be missing, but no record is partially
+//! applied and there are no gaps. Only a large write or truncation spans several records.
 //!
 //! # Rules
 //!
-//! - **Y1.** A record is executed completely or not at all, and once. Records are executed in the
-//!   order of their numbers, and a repeated one has no effect.
-//! - **Y2.** Each change is covered by the lock of its inode, except for noting that a mount has it
-//!   open. The store refuses it if any mount has
-//!   used a newer lock of that inode, even if only for reading.
-//! - **Y3.** When a mount is removed, the store refuses everything that it sends later. A mount is
-//!   removed when it ends, when another mount recovers its session, and when one of its records is
-//!   refused.
+//! - **Y1.** A record is executed completely or not at all, and only once. Records are executed in sequence order, and
+//!   a duplicate has no effect.
+//! - **Y2.** Every change is covered by its inode's lock, except for a note that a mount has the inode open. The store
+//!   rejects the change if any mount has used a newer lock on that inode, even if only for reading.
+//! - **Y3.** Once a mount is removed, the store rejects everything that it sends. A mount is removed when it stops,
+//!   when another mount recovers its session, or when one of its records is rejected.
 //! - **Y4.** An inode exists as long as it has a name or a mount has it open.
-//! - **Y5.** Numbers of inodes, mounts and extents are never used again. A mount's first extent has a random
-//!   number, so a copy of the store does not repeat names either.
-//! - **Y6.** A file refers to an extent only if a majority of the members has stored it durably,
-//!   or the bucket has.
-//! - **Y11.** An extent is deleted only if, in a committed state, no file refers to it, no record can
-//!   still refer to it, and no backup runs. `deletions.rs` requires this of two replicas, after a delay.
-//! - **Y12.** A store deletes no objects in a bucket that a copy of it has used, too: see `sole_writer.rs`.
-//! - **Y13.** The records of a removed mount can be replayed once and in order, up to the first one whose
-//!   inodes another mount has used: see `replays.rs`.
-//! - **Y14.** A file lock of a removed mount is taken back only if no other mount has had a conflicting one since:
-//!   see `mount/taking_back.rs`.
+//! - **Y5.** Inode, mount and extent numbers are never reused. A mount's first extent has a random number, so a copy of
+//!   the store does not reuse extent ids either.
+//! - **Y6.** A file only refers to an extent if a majority of the members, or the bucket, has stored it durably.
+//! - **Y11.** An extent is only deleted if, in a committed state, no file refers to it, no record can still refer to
+//!   it, and no backup is running. `deletions.rs` requires two replicas to confirm this, after a delay.
+//! - **Y12.** A store deletes no objects from a bucket that a copy of the store has also used; see `sole_writer.rs`.
+//! - **Y13.** A removed mount's records can be replayed once and in order, up to the first one whose inodes another
+//!   mount has used; see `replays.rs`.
+//! - **Y14.** A removed mount's file lock is only reclaimed if no other mount has held a conflicting one since; see
+//!   `mount/taking_back.rs`.
 //!
-//! `checkpoints.rs` has the rules for the database.
+//! The rules for the database are in `checkpoints.rs`.
 
 use std::collections::BTreeMap;
 
@@ -48,12 +44,12 @@ use crate::model::change::{
 use crate::model::inode::{Ino, Inode, Time};
 use crate::model::service::Totals;
 
-/// Objects that are removed together with their inode. [`Command::Reap`] removes further ones.
+/// Maximum number of objects that are removed along with their inode. [`Command::Reap`] removes the rest.
 const REMOVED_AT_ONCE: usize = 64;
-/// Objects that one [`Command::Reap`] removes.
+/// Maximum number of objects that one [`Command::Reap`] removes.
 const REAPED_AT_ONCE: usize = 1000;
 
-/// The state of the store.
+/// The store's state.
 #[derive(Debug)]
 pub(crate) struct Store {
     pub(super) head: Head,
@@ -62,32 +58,32 @@ pub(crate) struct Store {
     pub(super) snapshot: Option<UnderWay>,
     pub(super) disk: Box<dyn Disk>,
     pub(super) progress: Progress,
-    /// Last op that the state included when this member last began to serve as the primary.
+    /// The last op that the state included when this member most recently became the active primary.
     pub(super) inherited_op: u64,
-    /// Not part of the replicated state. It matters only before the store exists.
+    /// This is not part of the replicated state, and only matters before the store exists.
     pub(crate) bootstrap: rsm_service::BootstrapPolicy,
 }
 
-/// The small part of the state.
+/// The small, global part of the state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Head {
     /// Hash of all executed commands.
     pub(super) hash: u64,
-    /// Cluster of the lock service that the mounts use.
+    /// The id of the lock cluster that the mounts use.
     pub(crate) locks: u128,
-    /// Number of lock services that were used, including the present one. The fencing tokens of earlier
-    /// services are older than all tokens of the present one.
+    /// Number of lock services used so far, including the current one. Fencing tokens from earlier services count as
+    /// older than all tokens from the current one.
     pub(crate) lock_services: u32,
     pub(crate) mounts: BTreeMap<MountId, Mount>,
-    /// The directories for extents, by member.
+    /// Each member's extent directory.
     pub(crate) copies: BTreeMap<u64, CopyId>,
-    /// Number of the last mount.
+    /// The last mount id assigned.
     pub(crate) last_mount: u64,
     pub(super) next_ino: u64,
-    /// `None` while the store has no database. Snapshots of format 1 do not contain it.
+    /// `None` while the store has no database. Format 1 snapshots do not include this.
     #[serde(skip)]
     pub(crate) upgraded: Option<Upgraded>,
-    /// Blocks can have patches. The format of the database's head stores this.
+    /// Whether blocks can have patches. This is encoded in the format version of the database's head.
     #[serde(skip)]
     pub(crate) has_patches: bool,
     /// `None` until [`Command::UseReplays`]. The database stores it after the head.
@@ -98,12 +94,12 @@ pub(crate) struct Head {
 /// The part of the head that only a store with a database has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Upgraded {
-    /// Random id of the file system.
+    /// A random id for the file system.
     pub(crate) id: u128,
-    /// Removed inodes of which objects are left.
+    /// Removed inodes that still have objects left.
     pub(crate) dying: OrdSet<Ino>,
     pub(crate) bucket: Option<BucketUse>,
-    /// The readers of the running backups.
+    /// The readers of the backups in progress.
     pub(crate) pins: OrdSet<u128>,
 }
 
@@ -114,19 +110,19 @@ pub(crate) struct Mount {
     pub(crate) place: Place,
     /// Number of its last executed record.
     last_record: u64,
-    /// Number of its last extent. Unused extents up to this one are not needed any more.
+    /// Number of its last extent. Unused extents up to this one are no longer needed.
     pub(crate) last_extent: u64,
     /// The inodes that must exist because the mount has them open.
     open: OrdSet<Ino>,
 }
 
 impl Head {
-    /// Whether a backup runs.
+    /// Whether a backup is running.
     pub(crate) fn is_pinned(&self) -> bool {
         self.upgraded.as_ref().is_some_and(|upgraded| !upgraded.pins.is_empty())
     }
 
-    /// Turns the state of a backup into that of a new file system, without mounts, members and bucket.
+    /// Turns a backup's state into that of a new file system, with no mounts, members or bucket.
     pub(crate) fn restore_as(&mut self, id: u128, image: &mut Image) {
         let mut dying = self.upgraded.take().unwrap_or_default().dying;
         for ino in std::mem::take(&mut self.mounts).into_values().flat_map(|mount| mount.open) {
@@ -134,9 +130,9 @@ impl Head {
                 dying.insert(ino);
             }
         }
-        // Mounts that joined after the backup may still run and reach the new store. Their numbers stay unused.
+        // Mounts that joined after the backup may still be running and reach the new store, so skip their ids.
         self.last_mount += (1 << 32) + u64::from(id as u32);
-        // The next mount counts as one of a new lock service, so its locks are newer than all earlier ones.
+        // Treat the next mount as using a new lock service, so that its locks are newer than all earlier ones.
         self.locks = 0;
         self.copies = BTreeMap::new();
         self.removed.iter_mut().for_each(Removed::clear);
@@ -151,9 +147,8 @@ impl Head {
         self.bucket().is_some_and(|bucket| bucket.has(extent))
     }
 
-    /// Whether an extent must be kept (Y11). If no file refers to it, the record that will refer to it
-    /// may still be on its way. That is impossible only if its mount has ended, or if the store has
-    /// executed a record with a later extent.
+    /// Whether an extent must be kept (Y11). Even if no file refers to it, a record that does may still be in flight.
+    /// That is only impossible once its mount has ended, or the store has executed a record with a later extent.
     pub(crate) fn needs(&self, image: &Image, extent: ExtentId) -> bool {
         let may_come = self.mounts.get(&extent.mount).is_some_and(|mount| extent.number > mount.last_extent);
         self.is_pinned() || may_come || extent.mount.0 > self.last_mount || image.has_extent(extent)
@@ -173,12 +168,12 @@ impl Store {
         }
     }
 
-    /// The last op when this member began to serve as the primary, and the last op now.
+    /// Returns the last op at the time this member became the active primary, and the last op now.
     pub(crate) fn ops(&self) -> (u64, u64) {
         (self.inherited_op, self.progress.included)
     }
 
-    /// The used space as mounts count it. A store with a database has no limit in memory.
+    /// The used space, as mounts count it. A store with a database has no memory limit.
     pub(crate) fn used(&self) -> Used {
         let Totals { object_bytes, used_bytes, .. } = self.image.totals;
         match self.head.upgraded {
@@ -191,8 +186,8 @@ impl Store {
         &self.head
     }
 
-    /// The extents that have lost their last use since the previous call. After a restart or a copy of the
-    /// database, some may be missing or repeated.
+    /// Returns the extents that have become unused since the previous call. After a restart or a database copy, some
+    /// may be missing or duplicated.
     pub(crate) fn take_dropped(&mut self) -> imbl::Vector<ExtentId> {
         std::mem::take(&mut self.image.dropped)
     }
@@ -201,7 +196,7 @@ impl Store {
         &self.image
     }
 
-    /// Executes one command of the replicated log, and returns the answer for its sender.
+    /// Executes one command from the replicated log, and returns the result for its sender.
     pub(super) fn execute(&mut self, command: Command) -> Result<Done, Denial> {
         match command {
             // A mount and the store must agree on whether new extents go to a bucket.
@@ -219,7 +214,7 @@ impl Store {
                 Ok(Done::Executed(self.head.removed.as_ref().and_then(|removed| removed.last_record(mount))))
             }
             Command::UseReplays => {
-                // Each format needs the one before it: the database, then patches, then replays.
+                // Each format requires the previous one: the database, then patches, then replays.
                 if self.head.has_patches {
                     self.head.removed.get_or_insert_default();
                 }
@@ -262,9 +257,9 @@ impl Store {
         }
     }
 
-    /// Removes the mounts of a session (Y3). `locks` is the cluster of the session's lock service.
+    /// Removes a session's mounts (Y3). `locks` is the cluster id of the session's lock service.
     fn remove_session(&mut self, locks: u128, session: u64) {
-        // A session of another lock service can have the same number.
+        // A session with another lock service can have the same number.
         if locks != self.head.locks {
             return;
         }
@@ -275,7 +270,7 @@ impl Store {
         }
     }
 
-    /// The readers of the running backups. Returns an error if the store has no database.
+    /// The readers of the backups in progress. Fails if the store has no database.
     fn pins_mut(&mut self) -> Result<&mut OrdSet<u128>, Denial> {
         match &mut self.head.upgraded {
             Some(upgraded) => Ok(&mut upgraded.pins),
@@ -283,7 +278,7 @@ impl Store {
         }
     }
 
-    /// Removes at most [`REAPED_AT_ONCE`] of the objects that a removed inode has left.
+    /// Removes up to [`REAPED_AT_ONCE`] of a removed inode's remaining objects.
     fn reap(&mut self) {
         let Some(Upgraded { dying, .. }) = &mut self.head.upgraded else { return };
         let Some(ino) = dying.get_min().copied() else { return };
@@ -345,22 +340,22 @@ impl Store {
         self.head.next_ino = Ino::ROOT.0 + 1;
     }
 
-    /// Executes the records of a mount in order, and returns the used space. `number` is that of the first record. With
-    /// `is_replay`, they come from an earlier session of the mount's process (Y13).
+    /// Executes a mount's records in order, and returns the used space. `number` is the first record's sequence number.
+    /// With `is_replay`, they come from an earlier session of the mount's process (Y13).
     ///
-    /// A refused record removes the mount (Y3). The records before it stay executed.
+    /// If a record is rejected, the mount is removed (Y3), but the records before it stay executed.
     fn commit(&mut self, id: MountId, number: u64, mut records: Vec<Record>, is_replay: bool) -> Result<Done, Denial> {
         let last = self.head.mounts.get(&id).ok_or(Denial::Fenced)?.last_record;
-        // Records must be executed in order, and those after `last` and before `number` are missing.
+        // Records must be executed in order, and those between `last` and `number` are missing.
         if number > last + 1 {
             return Err(Denial::Gap(last));
         }
 
-        // A mount repeats a commit whose answer was lost. The records that were executed are skipped (Y1).
+        // A mount resends a commit if the response was lost, so skip the records that were already executed (Y1).
         let executed = usize::try_from(last + 1 - number).unwrap_or(usize::MAX);
         records.drain(..executed.min(records.len()));
 
-        // This denial changes nothing and keeps the mount, which stores its extents again and repeats the commit (Y6).
+        // This denial changes nothing and keeps the mount, which stores its extents again and retries the commit (Y6).
         let mut changes = records.iter().flat_map(|record| &record.changes);
         if let Some(extent) = changes.find_map(|change| self.lacks_copies(change)) {
             return Err(Denial::FewCopies(extent));
@@ -379,14 +374,14 @@ impl Store {
         Ok(Done::Committed(self.used()))
     }
 
-    /// Returns the extent of a change if no majority of the members has it (Y6).
+    /// Returns a change's extent if it is not on a majority of the members (Y6).
     fn lacks_copies(&self, change: &Change) -> Option<ExtentId> {
         let Change::Refer { extent, copies, .. } = change else { return None };
         let known = self.head.copies.values().filter(|copy| copies.contains(copy)).count();
         (known <= self.head.copies.len() / 2 && !self.head.is_in_bucket(*extent)).then_some(*extent)
     }
 
-    /// Makes the changes of a record, or none of them.
+    /// Applies all of a record's changes, or none of them.
     fn make(&mut self, id: MountId, record: Record) -> Result<(), Denial> {
         if records::is_late(&self.image, &record) {
             return Ok(());
@@ -404,7 +399,7 @@ impl Store {
         Ok(())
     }
 
-    /// Like [`Store::make`], but also refuses a change of a file that another mount has removed (Y13).
+    /// Like [`Store::make`], but also rejects a change to a file that another mount has removed (Y13).
     fn make_replayed(&mut self, id: MountId, record: Record) -> Result<(), Denial> {
         replays::check(&self.image, &record)?;
         self.make(id, record)
@@ -435,7 +430,7 @@ impl Store {
         }
     }
 
-    /// Removes those of the inodes that have no name and that no mount has open (Y4).
+    /// Removes any of these inodes that have no name and that no mount has open (Y4).
     fn free_unused(&mut self, inodes: impl IntoIterator<Item = Ino>) {
         for ino in inodes {
             let is_open = self.head.mounts.values().any(|mount| mount.open.contains(&ino));
@@ -448,7 +443,7 @@ impl Store {
             }
 
             // A large file is removed in steps, so that it does not hold up other commands. The later steps need
-            // `Command::Reap`, which only a store with a database has.
+            // `Command::Reap`, which is only available with a database.
             if let Some(upgraded) = &mut self.head.upgraded {
                 let is_gone = self.image.remove_inode(ino, REMOVED_AT_ONCE);
                 if !is_gone {

@@ -1,5 +1,5 @@
-//! The replicated state machine of the store, with names, attributes and small files. It reaches its
-//! database only through the traits [`rows::Base`] and [`checkpoints::Disk`].
+//! The store's replicated state machine, which holds names, attributes and small files. It only accesses its database
+//! through the [`rows::Base`] and [`checkpoints::Disk`] traits.
 
 pub(crate) mod answers;
 pub(crate) mod check;

@@ -1,9 +1,9 @@
-//! Checks the records of mounts, and makes their changes.
+//! Validates mounts' records, and applies their changes.
 //!
-//! A *record* has changes that must be made in one step, and the locks under which the mount made them. The *image* is
-//! the stored file system. `machine.rs` has the rules Y1 and Y2.
+//! A *record* contains changes that must be applied atomically, and the locks under which the mount made them. The
+//! *image* is the stored file system. Rules Y1 and Y2 are defined in `machine.rs`.
 //!
-//! A file system can move to another lock service, whose fencing tokens start again. So the age of a lock is the pair
+//! A file system can move to another lock service, whose fencing tokens start over. A lock's age is therefore the pair
 //! of `lock_service`, which counts these services, and its token.
 
 use std::collections::BTreeSet;
@@ -14,7 +14,7 @@ use crate::model::change::{Change, Denial, Record, Token};
 use crate::model::inode::Ino;
 use crate::model::limits::{BLOCK_BYTES, EXTENT_MAX_BLOCKS, NAME_MAX_BYTES};
 
-/// What a record says about open and unnamed inodes.
+/// What a record says about open and unlinked inodes.
 #[derive(Debug, Default)]
 pub(super) struct Notes {
     pub(super) opened: Vec<Ino>,
@@ -25,13 +25,13 @@ pub(super) struct Notes {
     pub(super) last_extent: u64,
 }
 
-/// Checks a whole record before its first change is made, so that it is executed completely or not at all (Y1).
+/// Validates a whole record before applying its first change, so that it is executed completely or not at all (Y1).
 ///
-/// Each change needs a current lock of its inode (Y2), an inode that exists or that it creates, and valid values.
+/// Each change needs a current lock on its inode (Y2), an inode that exists or that it creates, and valid values.
 pub(super) fn check(image: &Image, record: &Record, lock_service: u32) -> Result<(), Denial> {
     check_locks(image, &record.locks, lock_service)?;
 
-    // The image does not have the inodes that earlier changes of this record create.
+    // The image does not yet have the inodes that earlier changes in this record create.
     let mut created = BTreeSet::new();
     for change in &record.changes {
         let Some(ino) = changed_inode(change) else { continue };
@@ -57,7 +57,7 @@ pub(super) fn check(image: &Image, record: &Record, lock_service: u32) -> Result
     Ok(())
 }
 
-/// The inode whose lock a change needs. `None` for the notes about open files, which need no lock (Y2).
+/// The inode whose lock a change needs, or `None` for notes about open files, which need no lock (Y2).
 fn changed_inode(change: &Change) -> Option<Ino> {
     match change {
         Change::Open(_) | Change::Close(_) => None,
@@ -73,21 +73,21 @@ fn changed_inode(change: &Change) -> Option<Ino> {
     }
 }
 
-/// Checks the lengths and offsets in a change, because they come from a client and [`make`] relies on them. Returns the
-/// problem as the end of a sentence about the inode.
+/// Validates the lengths and offsets in a change, because they come from a client and [`make`] relies on them. Returns
+/// the problem, phrased to complete a sentence about the inode.
 fn problem_of_values(change: &Change) -> Option<&'static str> {
     match change {
         Change::Entry(_, name, _) | Change::Attribute(_, name, _) if name.is_empty() || name.len() > NAME_MAX_BYTES => {
             Some("gets an invalid name")
         }
-        // `Write` overwrites a part of one block, and `offset` counts from its start. `Block` replaces a whole block.
+        // `Write` overwrites part of one block, and `offset` is relative to its start. `Block` replaces a whole block.
         Change::Write { offset, bytes, .. } if bytes.is_empty() || *offset as usize + bytes.len() > BLOCK_BYTES => {
             Some("gets data outside a block")
         }
         Change::Clear { from, to, .. } if from > to => Some("is cleared backwards"),
         Change::Block { bytes, .. } if bytes.len() > BLOCK_BYTES => Some("gets too large a block"),
-        // `Refer` replaces `count` blocks of the file, from block `first` on, by those of one extent. An extent is an
-        // immutable sequence of blocks outside the database.
+        // `Refer` replaces `count` blocks of the file, starting at block `first`, with those of one extent. An extent
+        // is an immutable sequence of blocks outside the database.
         Change::Refer { first, count, .. }
             if *count == 0 || *count > EXTENT_MAX_BLOCKS || first.checked_add(*count).is_none() =>
         {
@@ -97,14 +97,14 @@ fn problem_of_values(change: &Change) -> Option<&'static str> {
     }
 }
 
-/// Whether the record only changes an inode that was removed with its last close. An operation may
-/// still have used it at that moment.
+/// Whether the record only changes an inode that was removed on its last close. An operation may still have been using
+/// it at that moment.
 pub(super) fn is_late(image: &Image, record: &Record) -> bool {
     let is_new = |change: &Change| matches!(change, Change::Create(..));
     matches!(record.locks[..], [(ino, _)] if image.inode(ino).is_none()) && !record.changes.iter().any(is_new)
 }
 
-/// Checks that no mount has used newer locks of these inodes (Y2).
+/// Checks that no mount has used newer locks on these inodes (Y2).
 fn check_locks(image: &Image, locks: &[(Ino, Token)], lock_service: u32) -> Result<(), Denial> {
     let is_stale =
         |(ino, token): &&(Ino, Token)| image.known(*ino).is_some_and(|known| known.lock > (lock_service, *token));
@@ -122,7 +122,7 @@ pub(super) fn register(image: &mut Image, locks: &[(Ino, Token)], lock_service: 
     }
 }
 
-/// Makes the changes of a checked record.
+/// Applies the changes in a validated record.
 pub(super) fn make(image: &mut Image, record: Record, lock_service: u32) -> Notes {
     let mut notes = Notes::default();
     for change in record.changes {

@@ -1,8 +1,7 @@
-//! The store's part of a replay (Y13). `mount/replay.rs` has the mount's part.
+//! The store's side of a replay (Y13). The mount's side is in `mount/replay.rs`.
 //!
-//! The fencing tokens are the versions of the inodes. A replayed record has its old tokens, so Y2 refuses it if
-//! another mount has read or changed one of its inodes since. A read counts too, because the reader may write
-//! back what it has read.
+//! Fencing tokens act as inode versions. A replayed record keeps its old tokens, so Y2 rejects it if another mount has
+//! read or changed one of its inodes since. Reads count too, because the reader may write back what it has read.
 
 use imbl::Vector;
 use serde::{Deserialize, Serialize};
@@ -11,11 +10,11 @@ use super::image::Image;
 use super::records;
 use crate::model::change::{Change, Denial, MountId, Record};
 
-/// Removed mounts that the store remembers. Each takes a few bytes in every checkpoint.
+/// Number of removed mounts that the store remembers. Each takes up a few bytes in every checkpoint.
 const REMOVED_MAX: usize = 10_000;
 
-/// The last removed mounts with the numbers of their last executed records, in the order of their removal.
-/// All have used the present lock service, because the tokens of two services cannot be compared.
+/// The most recently removed mounts, in removal order, each with the number of its last executed record. All of them
+/// used the current lock service, because tokens from different services cannot be compared.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Removed(Vector<(MountId, u64)>);
 
@@ -31,15 +30,15 @@ impl Removed {
         self.0.clear();
     }
 
-    /// `None` if the mount still exists, or if the store has forgotten it.
+    /// Returns `None` if the mount still exists, or if the store has forgotten it.
     pub(super) fn last_record(&self, mount: MountId) -> Option<u64> {
         let (_, last) = self.0.iter().rev().find(|(removed, _)| *removed == mount)?;
         Some(*last)
     }
 }
 
-/// Refuses a replayed change of a file that another mount has removed. A commit would skip it. A file that had
-/// no name before is no conflict: it has ended with the session.
+/// Rejects a replayed change to a file that another mount has removed, which a normal commit would skip. A file that
+/// was already unlinked is not a conflict, because it disappeared with the session.
 pub(super) fn check(image: &Image, record: &Record) -> Result<(), Denial> {
     let named = record.changes.iter().find_map(|change| match change {
         Change::Update(ino, inode) if inode.links > 0 => Some(*ino),

@@ -1,4 +1,4 @@
-//! The store as `rsm` uses it: ops, snapshots and the needed revision.
+//! The store's interface to `rsm`: ops, snapshots and the required revision.
 
 use rsm::{Application, RunningHash, SnapshotPart, StateMachine};
 

@@ -1,7 +1,7 @@
-//! An ordered map of bytes: recent changes in memory, on top of the last checkpoint.
+//! An ordered byte map that layers recent in-memory changes on top of the last checkpoint.
 //!
-//! A copy takes constant time and never changes. So the store can answer questions and write
-//! checkpoints from copies while it executes further commands.
+//! Cloning takes constant time, and the clone is unaffected by later changes, so the store can answer queries and write
+//! checkpoints from clones while it executes further commands.
 
 use std::cmp::Ordering;
 use std::fmt::Debug;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use imbl::OrdMap;
 
-/// Memory that a change takes beside its key and value, in bytes.
+/// Per-change memory overhead on top of its key and value, in bytes.
 const CHANGE_BYTES: usize = 150;
 
 /// A key and its value.
@@ -25,23 +25,23 @@ pub(crate) enum Order {
     Descending,
 }
 
-/// The rows of one checkpoint. A read that fails does not return: it stops the process (Y10).
+/// The rows of one checkpoint. A failed read does not return, but stops the process (Y10).
 pub(crate) trait Base: Debug + Send + Sync {
     fn get(&self, key: &[u8]) -> Option<Bytes>;
 
     /// The rows from `from` up to `to`.
     fn range(&self, from: &[u8], to: &[u8], order: Order) -> RowIterator<'_>;
 
-    /// Reads the stored form of these rows, even if a cache has them, to find damage.
+    /// Reads these rows from storage, even if they are cached, to detect damage.
     fn verify(&self, _from: &[u8], _to: &[u8]) {}
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Rows {
     recent: Changes,
-    /// Memory that `recent` takes, in bytes.
+    /// Memory used by `recent`, in bytes.
     recent_bytes: usize,
-    /// The changes of the checkpoint that is being written.
+    /// The changes in the checkpoint that is being written.
     frozen: Changes,
     /// `None` before the first checkpoint.
     base: Option<Arc<dyn Base>>,
@@ -94,7 +94,7 @@ impl Rows {
         self.recent_bytes -= before.as_ref().map_or(0, size);
     }
 
-    /// Memory of the changes since the last [`Rows::freeze`], in bytes.
+    /// Memory used by the changes since the last [`Rows::freeze`], in bytes.
     pub(crate) fn recent_bytes(&self) -> usize {
         self.recent_bytes
     }

@@ -1,7 +1,7 @@
 //! Builds a consistent file system from the readable rows of a damaged database.
 //!
-//! A file that may lack data is left out, because a missing block would read as zeros. A file whose name
-//! is lost moves to a new directory in the root.
+//! A file that may be missing data is left out, because a missing block would read as zeros. A file whose name is lost
+//! is moved to a new directory under the root.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,20 +16,20 @@ use crate::model::inode::{Entry, Extra, Ino, Inode, Name, Time};
 use crate::model::limits::BLOCK_BYTES;
 use crate::model::paths::Paths;
 
-/// Takes the rows in order. It keeps about 200 bytes for each inode.
+/// Consumes the rows in order, using about 200 bytes of memory per inode.
 #[derive(Debug, Default)]
 pub(crate) struct Salvage {
     pub(crate) image: Image,
-    /// The head, with numbers that exceed those of the rows even if its own row is lost.
+    /// The head, whose counters stay above the numbers in the rows even if its own row is lost.
     head: Head,
-    /// The inodes of which any row was found.
+    /// The inodes for which any row was found.
     found: BTreeSet<Ino>,
     entries: Vec<(Ino, Name, Entry)>,
-    /// The inode that may have further rows.
+    /// The inode that may still have more rows to come.
     unfinished: Option<Ino>,
     /// The inodes with a gap among or directly after their rows.
     torn: BTreeSet<Ino>,
-    /// Stored numbers of blocks of the torn inodes.
+    /// The torn inodes' stored block counts.
     block_counts: BTreeMap<Ino, u32>,
 }
 
@@ -44,7 +44,7 @@ struct Counts {
 }
 
 impl Salvage {
-    /// Takes the next row, or `None` for a *gap*: a position at which rows are unreadable.
+    /// Adds the next row, or `None` for a gap, where rows are unreadable.
     pub(crate) fn add(&mut self, row: Option<Row>) {
         let Some((key, value)) = row else {
             if let Some(ino) = self.unfinished {
@@ -63,15 +63,15 @@ impl Salvage {
             return;
         }
 
-        // The other rows are counters, which the image computes again. Each comes after all objects of an inode. The
-        // stored number of blocks of a torn inode is kept, because it shows whether the gap has cost data.
+        // The other rows are counters, which the image recomputes. Each comes after all of an inode's objects. Keep a
+        // torn inode's stored block count, because it shows whether the gap lost any data.
         let Some(ino) = self.unfinished.take() else { return };
         if key == keys::block_count(ino) && self.torn.contains(&ino) {
             self.block_counts.insert(ino, keys::decode(&value));
         }
     }
 
-    /// Adds an object to the image. Also adapts the head to it, because the row of the head may be lost.
+    /// Adds an object to the image, and updates the head to match, because the head's row may be lost.
     fn add_object(&mut self, key: Key, object: Object) {
         match (&key.part, &object) {
             (Part::Entry(name), Object::Entry(entry)) => self.entries.push((key.ino, name.clone(), *entry)),
@@ -93,7 +93,7 @@ impl Salvage {
         let mut losses = self.remove_incomplete();
         self.replace_directories(&mut losses);
 
-        // The paths are collected before entries are removed, so that the report can name the lost files.
+        // Collect the paths before removing any entries, so that the report can list the lost files.
         let mut paths = Paths::default();
         for (dir, name, entry) in &self.entries {
             paths.add(*dir, name.clone(), entry.ino);
@@ -128,7 +128,7 @@ impl Salvage {
         }
     }
 
-    /// Adds a loss for each directory that has fewer entries than its inode states.
+    /// Adds a loss for each directory that has fewer entries than its inode says.
     fn report_lost_entries(&self, counts: &BTreeMap<Ino, Counts>, losses: &mut BTreeMap<Ino, String>) {
         for ino in self.found.iter().copied() {
             let found = counts.get(&ino).map_or(0, |counts| counts.entries);
@@ -140,8 +140,8 @@ impl Salvage {
         }
     }
 
-    /// Removes each file whose inode is lost, that was already unlinked, or that may lack data. Returns a loss for each
-    /// torn inode that stays.
+    /// Removes each file whose inode is lost, that was already unlinked, or that may be missing data. Returns a loss
+    /// for each torn inode that is kept.
     fn remove_incomplete(&mut self) -> BTreeMap<Ino, String> {
         let mut losses = BTreeMap::new();
         for ino in self.found.clone() {
@@ -161,18 +161,18 @@ impl Salvage {
         losses
     }
 
-    /// Whether a torn inode has certainly lost no data block.
+    /// Whether a torn inode has definitely not lost any data blocks.
     fn has_all_data(&self, ino: Ino, inode: &Inode) -> bool {
         if inode.kind() != FileType::RegularFile {
             return true;
         }
         let blocks = self.image.block_count(ino);
         let has_no_holes = u64::from(blocks) >= inode.size.div_ceil(BLOCK_BYTES as u64);
-        // Only the stored number distinguishes a hole from a lost block.
+        // Only the stored block count distinguishes a hole from a lost block.
         has_no_holes || self.block_counts.get(&ino) == Some(&blocks)
     }
 
-    /// Creates the directories whose inodes are lost, with their remaining entries.
+    /// Recreates the directories whose inodes are lost, with their remaining entries.
     fn replace_directories(&mut self, losses: &mut BTreeMap<Ino, String>) {
         let mut lost: BTreeSet<Ino> = self.entries.iter().map(|(dir, ..)| *dir).chain([Ino::ROOT]).collect();
         lost.retain(|dir| !self.found.contains(dir));

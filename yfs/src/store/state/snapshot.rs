@@ -1,10 +1,10 @@
-//! Snapshots of a store without a database, written in parts while it executes further commands.
+//! Snapshots of a store without a database, which are written in parts while it keeps executing commands.
 //!
 //! ```text
 //! "YFS" | format, 1 | head | key, object | key, object | ...
 //! ```
 //!
-//! Head, keys and objects are in the format of postcard. The keys are in ascending order.
+//! The head, keys and objects are encoded with postcard. The keys are in ascending order.
 
 use bytes::Bytes;
 use rsm::SnapshotPart;

@@ -7,17 +7,17 @@ use crate::model::inode::Ino;
 use crate::model::limits::EXTENT_MAX_BLOCKS;
 use crate::model::service::{Block, StoreAnswer};
 
-/// Objects that one search for a hole reads.
+/// Maximum number of objects that one search for a hole reads.
 const SEARCHED_MAX: usize = 1024;
-/// A shorter block stays in the database, because it would take a whole block in an extent.
+/// A block shorter than this stays in the database, because it would take up a whole block in an extent.
 const MOVED_MIN_BYTES: usize = 1024;
 /// A window with this many separate pieces to move is rewritten as a whole.
 const PIECES_MAX: usize = 4;
 
-/// Finds the first block from `from` on that has data, or that is a hole.
-/// A long search for a hole ends with `NotBefore`, and the mount continues it with another request.
+/// Finds the first block at or after `from` that has data, or that is a hole. A long search for a hole returns
+/// `NotBefore`, and the mount continues it with another request.
 pub(super) fn seek(image: &Image, ino: Ino, from: u32, wants_data: bool) -> StoreAnswer {
-    // A run has consecutive blocks in one extent, under the key of the first. So an earlier key can cover `from`.
+    // A run holds consecutive blocks in one extent under the first block's key, so an earlier key can cover `from`.
     let objects = image.parts(ino, Part::Block(from.saturating_sub(EXTENT_MAX_BLOCKS)), Part::Block(u32::MAX));
     let ranges = objects.filter_map(|(key, object)| match (key.part, object) {
         (Part::Block(start), Object::Run(run)) => Some(start..start + run.count),
@@ -29,7 +29,7 @@ pub(super) fn seek(image: &Image, ino: Ino, from: u32, wants_data: bool) -> Stor
         return StoreAnswer::Sought(ranges.next().map(|range| range.start.max(from)));
     }
 
-    // The hole begins where the ranges with data stop being adjacent.
+    // The hole starts at the first gap between the ranges that have data.
     let mut hole = from;
     for _ in 0..SEARCHED_MAX {
         match ranges.next() {
@@ -40,8 +40,8 @@ pub(super) fn seek(image: &Image, ino: Ino, from: u32, wants_data: bool) -> Stor
     StoreAnswer::NotBefore(hole)
 }
 
-/// Returns the *pieces* of a window that should move to new extents, each as its first block and its number of blocks.
-/// A window is an aligned part of a file with the size of the largest extent.
+/// Returns the pieces of a window that should move to new extents, each as its first block and block count. A window is
+/// an aligned range of a file, as large as the largest extent.
 pub(super) fn untidy(image: &Image, ino: Ino, window: u32) -> Vec<(u32, u32)> {
     let first = window.saturating_mul(EXTENT_MAX_BLOCKS);
     // The incomplete block at the end of the file stays where it is.
@@ -57,13 +57,13 @@ pub(super) fn untidy(image: &Image, ino: Ino, window: u32) -> Vec<(u32, u32)> {
         return pieces;
     }
 
-    // Each piece would become a small extent. Instead, each range between holes moves as a whole if it has a piece.
+    // Each piece would become a small extent, so instead move every whole range between holes that contains a piece.
     let mut whole = joined(blocks.iter().map(|(number, _)| *number));
     whole.retain(|(first, count)| pieces.iter().any(|(start, _)| (*first..first + count).contains(start)));
     whole
 }
 
-/// Whether a block takes space in the database, or is in an extent of which files use less than two thirds.
+/// Whether a block takes up space in the database, or is in an extent that is less than two thirds in use.
 fn wastes_space(image: &Image, block: &Block) -> bool {
     match block {
         Block::Here(bytes) => bytes.len() >= MOVED_MIN_BYTES,
@@ -72,7 +72,7 @@ fn wastes_space(image: &Image, block: &Block) -> bool {
     }
 }
 
-/// The first one and the length of each row of consecutive numbers.
+/// Groups consecutive numbers into runs, each given as its first number and length.
 fn joined(numbers: impl Iterator<Item = u32>) -> Vec<(u32, u32)> {
     let mut rows: Vec<(u32, u32)> = Vec::new();
     for number in numbers {

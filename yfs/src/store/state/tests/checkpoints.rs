@@ -1,4 +1,4 @@
-//! Tests of the database's rules, Y7 to Y10, and of the check.
+//! Tests for the database rules Y7 to Y10, and for the consistency check.
 
 use proptest::prelude::*;
 use rand::{RngExt, SeedableRng};
@@ -23,7 +23,7 @@ fn problems(store: &Store) -> Vec<String> {
     checker.finish()
 }
 
-/// Commands of one mount, with an upgrade somewhere.
+/// Generates one mount's commands, with an upgrade somewhere among them.
 fn commands(random: &mut Pcg64) -> Vec<Vec<u8>> {
     let mount = MountId(1);
     let join = Command::Join(Join { locks: LOCKS, session: 1, place: Place::default(), time: Time::default() });
@@ -49,8 +49,8 @@ fn commands(random: &mut Pcg64) -> Vec<Vec<u8>> {
     commands.iter().map(|command| keys::encode(command).into()).collect()
 }
 
-/// Compares a member that never finishes a checkpoint with one that takes snapshots and crashes at any time. The
-/// second one executes its ops through `apply`, which can inject a bug.
+/// Compares a member that never finishes a checkpoint with one that takes snapshots and crashes at random times. The
+/// latter executes its ops through `apply`, which can inject a bug.
 fn run(seed: u64, apply: fn(&mut Store, u64, &[u8]) -> Vec<u8>) -> Result<(), String> {
     let random = &mut Pcg64::seed_from_u64(seed);
     let commands = commands(random);
@@ -60,7 +60,7 @@ fn run(seed: u64, apply: fn(&mut Store, u64, &[u8]) -> Vec<u8>) -> Result<(), St
     let disk = MemoryDisk::default();
     let mut store = disk.store();
     let mut done = 0;
-    // Snapshots, each with the number of its commands.
+    // Snapshots, each with the number of commands that it includes.
     let mut newest = None::<(usize, Vec<u8>)>;
     let mut under_way = None;
     while done < commands.len() {

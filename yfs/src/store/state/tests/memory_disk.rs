@@ -1,4 +1,4 @@
-//! A database in memory, whose checkpoints end when the test says so.
+//! An in-memory database, whose checkpoints finish when the test says so.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -42,11 +42,11 @@ impl Base for Table {
 #[derive(Clone, Debug, Default)]
 pub(super) struct MemoryDisk(Arc<Mutex<(Table, Option<Running>)>>);
 
-/// The changes of a checkpoint, and whether it is the first one.
+/// A checkpoint's changes, and whether it is the first checkpoint.
 type Running = (Changes, bool);
 
 impl MemoryDisk {
-    /// Starts a member. An unfinished checkpoint is lost.
+    /// Starts a member. Any unfinished checkpoint is lost.
     pub(super) fn store(&self) -> Store {
         self.0.lock().1 = None;
         Store::new(Box::new(self.clone()))

@@ -1,4 +1,4 @@
-//! Tests of the replicated state machine.
+//! Tests for the replicated state machine.
 
 mod checkpoints;
 mod memory_disk;
@@ -18,7 +18,7 @@ use crate::model::service::Block;
 
 const LOCKS: u128 = 7;
 
-/// A store with the number of its last op.
+/// A store and the number of its last op.
 struct Script {
     store: Store,
     op: u64,
@@ -31,7 +31,7 @@ impl Default for Script {
 }
 
 impl Script {
-    /// A store with the present format.
+    /// A store in the current format.
     fn with_replays() -> Self {
         let mut script = Script::default();
         for command in [Command::Upgrade { id: 1 }, Command::UsePatches, Command::UseReplays] {
@@ -58,7 +58,7 @@ impl Script {
         self.run(&Command::Commit { mount, number, records })
     }
 
-    /// The data of a file, which is shorter than a block.
+    /// The data of a file that is shorter than a block.
     fn data(&self, ino: Ino) -> Vec<u8> {
         match self.store.image().blocks(ino, 0, 1).pop() {
             Some((_, Block::Here(bytes))) => bytes.to_vec(),

@@ -1,14 +1,13 @@
 //! Random races between mounts, the lock service and the network.
 //!
-//! Each mount appends lines to random files, as the real mount does: it needs the lock of the file,
-//! reads the file under a new lock, and keeps its records in a log until it has to write them.
-//! Commits are delivered late and twice. Mounts crash, or only seem to be dead and continue. The
-//! lock service keeps the locks of a dead mount until it is removed from the store. An operator
-//! sometimes takes a lock by force. A mount that has lost its session replays its log in the next one.
+//! Each mount appends lines to random files the way a real mount does: it acquires the file's lock, reads the file
+//! under each new lock, and keeps its records in a log until it has to write them. Commits are delayed and duplicated.
+//! Mounts crash, or only appear to be dead and then continue. The lock service keeps a dead mount's locks until it is
+//! removed from the store, and an operator sometimes takes a lock by force. A mount that has lost its session replays
+//! its log in the next one.
 //!
-//! At the end, each file must have exactly the lines that were appended to it, in the order of the
-//! appends. Only the last lines of a crashed mount may be missing, over all files, and exactly those that a mount
-//! has reported as lost.
+//! At the end, each file must contain exactly the lines that were appended to it, in order. The only lines that may be
+//! missing are a crashed mount's last ones, across all files, and exactly those that a mount has reported as lost.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,22 +20,22 @@ use super::*;
 const FILES: u64 = 3;
 const MOUNTS: usize = 3;
 const STEPS: usize = 400;
-/// How many of the last commits can be delivered late or twice.
+/// How many of the most recent commits can be delayed or duplicated.
 const LATE_MAX: usize = 8;
 
-/// A line of a file: the run that appended it, and its number among the run's lines. A run of a host ends with a
-/// crash or a loss.
+/// A line in a file: the run that appended it, and its index among that run's lines. A host's run ends with a crash or
+/// a loss.
 type Line = (u64, u8);
 
 #[derive(Default)]
 struct Host {
     mount: Option<MountId>,
     session: u64,
-    /// Files whose lock the mount believes that it has, with the token and the cached lines.
+    /// Files whose lock the mount believes it holds, with the token and the cached lines.
     cached: BTreeMap<Ino, (Token, Vec<Line>)>,
     /// Records that the store has not confirmed, with their lines.
     log: Vec<(Record, Line)>,
-    /// The records come from an earlier session.
+    /// Whether the records come from an earlier session.
     is_replaying: bool,
     run: u64,
     lines: u8,
@@ -44,12 +43,12 @@ struct Host {
     written: u64,
 }
 
-/// A bug that is injected around the store, to prove that the check at the end can fail.
+/// A bug injected around the store, to prove that the final check can fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Bug {
-    /// Y2: only changes count as a use of a lock, not reading.
+    /// Y2: only changes count as using a lock, and reads do not.
     ForgetsReaders,
-    /// Y13: the last executed record of a removed mount counts as not executed.
+    /// Y13: a removed mount's last executed record counts as not executed.
     ReplaysTwice,
 }
 
@@ -58,15 +57,15 @@ struct World {
     random: Pcg64Mcg,
     script: Script,
     hosts: Vec<Host>,
-    /// The host that makes the next step.
+    /// The host that takes the next step.
     active: usize,
-    /// The real holders: the host and its session.
+    /// Each lock's actual holder: the host and its session.
     locks: BTreeMap<Ino, (usize, u64)>,
     next_token: Token,
     next_session: u64,
-    /// Commits that may arrive again or later.
+    /// Commits that may arrive late or be delivered again.
     network: Vec<Command>,
-    /// All lines of each file in the order in which they were appended.
+    /// All of each file's lines, in the order in which they were appended.
     history: BTreeMap<Ino, Vec<Line>>,
     /// Runs whose last lines may be missing.
     crashed: BTreeSet<u64>,
@@ -76,7 +75,7 @@ struct World {
     claimed: BTreeMap<Ino, Token>,
     /// Number of records that were confirmed after a replay.
     replayed: usize,
-    /// A replay has ended at a record without a conflict.
+    /// Whether a replay stopped at a record that had no conflict.
     has_needless_loss: bool,
 }
 
@@ -111,7 +110,7 @@ impl World {
     }
 
     fn step(&mut self) {
-        // A host makes several steps in a row, so that it writes its log several times under one lock.
+        // A host takes several steps in a row, so that it writes its log several times under one lock.
         if self.below(6) == 0 {
             self.active = self.below(MOUNTS);
         }
@@ -193,7 +192,7 @@ impl World {
         }
     }
 
-    /// Sends the first records of the log. Returns their number and the answer.
+    /// Sends the first few records in the log. Returns how many, and the response.
     fn send_some(&mut self, host: usize) -> Option<(usize, Result<Done, Denial>)> {
         let count = 1 + self.below(6);
         let state = &self.hosts[host];
@@ -227,7 +226,7 @@ impl World {
         }
     }
 
-    /// The host crashes. Its last commit may be under way.
+    /// Crashes the host. Its last commit may still be in flight.
     fn crash(&mut self, host: usize) {
         let Host { mount, session, log, written, run, .. } = std::mem::take(&mut self.hosts[host]);
         let records = log.into_iter().map(|(record, _)| record).collect();
@@ -260,7 +259,7 @@ impl World {
         }
     }
 
-    /// Removes the mount from the store, then frees its locks. A living host notices that at its next request.
+    /// Removes the mount from the store, then frees its locks. A live host notices this on its next request.
     fn recover(&mut self, session: u64) {
         self.script.run(&Command::Remove { locks: LOCKS, session }).expect("removed");
         self.locks.retain(|_, (_, holder)| *holder != session);

@@ -1,4 +1,4 @@
-//! Single situations of a replay (Y13, Y14). `races.rs` has the random ones.
+//! Individual replay scenarios (Y13, Y14). The randomized ones are in `races.rs`.
 
 use super::*;
 use crate::model::ranges::{Kind, Owner, RangeLock, Ranges};
@@ -8,7 +8,7 @@ use crate::store::state::checkpoints::Saved;
 
 const FILE: Ino = Ino(2);
 
-/// A store whose first mount has created a file, and was removed.
+/// A store whose first mount created a file and was then removed.
 fn after_removal() -> (Script, MountId) {
     let mut script = Script::with_replays();
     let mount = script.join(1);

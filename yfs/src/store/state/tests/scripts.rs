@@ -1,4 +1,4 @@
-//! Tests of single rules and situations.
+//! Tests for individual rules and scenarios.
 
 use std::assert_matches;
 use std::collections::BTreeSet;
@@ -184,7 +184,7 @@ fn mounts_of_another_lock_service_are_refused_while_old_ones_exist_and_their_loc
     assert_eq!(script.run(&join(1)), Err(Denial::OtherLocks));
     script.run(&Command::Remove { locks: LOCKS, session: 1 }).expect("removed");
     let Ok(Done::Joined(mount)) = script.run(&join(1)) else { panic!("not accepted") };
-    // The tokens of a new lock service begin at 1 again.
+    // A new lock service's tokens start over at 1.
     let changed = script.commit(mount, 1, vec![record(&[(FILE, 1)], vec![write(FILE, b"x")])]);
     assert!(changed.is_ok(), "{changed:?}");
 }
@@ -224,7 +224,7 @@ fn a_window_with_the_most_patches_can_be_read() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 256, ..ProptestConfig::default() })]
 
-    /// Writes and clears have the same effect on blocks as on a plain string of bytes.
+    /// Writes and clears have the same effect on blocks as on a plain byte string.
     #[test]
     fn blocks_behave_like_one_string(edits in prop::collection::vec((0..3 * BLOCK_BYTES, 1..BLOCK_BYTES, any::<bool>()), 1..12)) {
         let (mut script, mount) = with_file();
@@ -255,7 +255,7 @@ proptest! {
         prop_assert!(whole == expected);
     }
 
-    /// The same over an extent, which stays in use exactly as long as a block needs it.
+    /// The same on top of an extent, which stays in use exactly as long as a block needs it.
     #[test]
     fn patches_behave_like_one_string(edits in prop::collection::vec((0..16_usize, 1..7_usize, any::<bool>()), 1..30)) {
         const STEP: usize = BLOCK_BYTES / 4;
@@ -296,7 +296,7 @@ proptest! {
         }
     }
 
-    /// Runs of blocks in extents behave like a table with one entry for each block.
+    /// Runs of blocks in extents behave like a table with one entry per block.
     #[test]
     fn runs_behave_like_single_blocks(edits in prop::collection::vec((0..20_u32, 1..9_u32, 0..3_u8), 1..30)) {
         let (mut script, mount) = with_file();
