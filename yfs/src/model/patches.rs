@@ -28,7 +28,9 @@ impl Patches {
         let end = self.0.partition_point(|(start, _)| *start <= offset + data.len());
         let start = self.0[first..end].first().map_or(offset, |(start, _)| offset.min(*start));
         let mut joined = Vec::new();
-        self.0[first..end].iter().for_each(|(at, bytes)| overwrite(&mut joined, at - start, bytes));
+        for (at, bytes) in &self.0[first..end] {
+            overwrite(&mut joined, at - start, bytes);
+        }
         overwrite(&mut joined, offset - start, data);
         self.0.splice(first..end, [(start, joined.into())]);
     }
@@ -36,7 +38,9 @@ impl Patches {
     /// Returns `block` with these patches applied. A short block is treated as padded with zeros.
     pub(crate) fn over(&self, block: &[u8]) -> Bytes {
         let mut whole = block.to_vec();
-        self.0.iter().for_each(|(offset, bytes)| overwrite(&mut whole, *offset, bytes));
+        for (offset, bytes) in &self.0 {
+            overwrite(&mut whole, *offset, bytes);
+        }
         whole.into()
     }
 

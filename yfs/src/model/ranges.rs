@@ -160,8 +160,12 @@ impl Ranges {
     pub(crate) fn taken_back(&self, owners: &[Owner], mount: MountId) -> Option<Ranges> {
         let is_listed = owners.iter().any(|owner| self.lists(*owner));
         let mut ranges = self.clone();
-        ranges.0.iter_mut().filter(|lock| owners.contains(&lock.owner)).for_each(|lock| lock.owner.mount = mount);
-        owners.iter().filter(|owner| owner.mount != mount).for_each(|owner| ranges.forget(owner.mount));
+        for lock in ranges.0.iter_mut().filter(|lock| owners.contains(&lock.owner)) {
+            lock.owner.mount = mount;
+        }
+        for owner in owners.iter().filter(|owner| owner.mount != mount) {
+            ranges.forget(owner.mount);
+        }
         is_listed.then_some(ranges)
     }
 

@@ -371,8 +371,10 @@ impl Blocks {
         for block in touched {
             let before = self.known.remove(&block).unwrap_or_default();
             let left = cleared(&before.bytes, start_of(block), from, to);
-            if let Some(bytes) = left.clone().filter(|_| before.is_in_extent) {
-                to_replace.push((block, bytes));
+            if before.is_in_extent
+                && let Some(bytes) = &left
+            {
+                to_replace.push((block, bytes.clone()));
             }
             self.known.insert(block, Known { bytes: left.unwrap_or_default(), ..Known::default() });
         }

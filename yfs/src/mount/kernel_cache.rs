@@ -137,7 +137,9 @@ impl KernelCache {
             known.is_suspended = true;
             known.inodes.iter().filter(|(_, lent)| lent.has_attributes).map(|(ino, _)| *ino).collect()
         };
-        lent.into_iter().for_each(|ino| self.reclaim(ino));
+        for ino in lent {
+            self.reclaim(ino);
+        }
     }
 
     /// Called when the mount has a new session.

@@ -176,8 +176,9 @@ impl Log {
     /// How long the members have not been accepting records. Waiting for the bucket does not count.
     pub(crate) fn stalled_for(&self) -> Duration {
         let state = self.state.lock();
-        let since = state.waits_since.filter(|_| !(self.has_bucket && state.pending.is_blocked()));
-        since.map_or(Duration::ZERO, |since| since.elapsed())
+        let Some(since) = state.waits_since else { return Duration::ZERO };
+        let waits_for_bucket = self.has_bucket && state.pending.is_blocked();
+        if waits_for_bucket { Duration::ZERO } else { since.elapsed() }
     }
 
     /// Number of the last record that has reached the store.

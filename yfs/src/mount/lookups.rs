@@ -124,10 +124,8 @@ impl Session {
         names.sort_unstable();
         let [(first_dir, first_name), (second_dir, second_name)] = names;
         let first = self.hold_directory(first_dir, Mode::Shared).await?;
-        let other = match second_dir == first_dir {
-            true => None,
-            false => Some(self.hold_directory(second_dir, Mode::Shared).await?),
-        };
+        let other =
+            if second_dir == first_dir { None } else { Some(self.hold_directory(second_dir, Mode::Shared).await?) };
         let second = other.as_ref().unwrap_or(&first);
         let entries = [self.entry(&first, first_name).await?, self.entry(second, second_name).await?];
         first.check().and(second.check())?;

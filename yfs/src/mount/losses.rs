@@ -135,7 +135,9 @@ impl Losses {
         if is_reachable && self.on_loss == OnLoss::Refuse {
             tracing::error!("this mount is read-only until you run 'yfs losses --acknowledge {directory}'");
         }
-        paths.iter().for_each(|path| tracing::error!("lost changes: {path}"));
+        for path in paths {
+            tracing::error!("lost changes: {path}");
+        }
     }
 
     /// The names that the records add or remove, and the paths of the files that the other records change.
@@ -151,7 +153,9 @@ impl Losses {
                     entry.inspect(|entry| known.add(*dir, name.clone(), entry.ino));
                 }
             }
-            paths.extend(record.locks.iter().filter(|_| !has_names).map(|(ino, _)| known.of(*ino)));
+            if !has_names {
+                paths.extend(record.locks.iter().map(|(ino, _)| known.of(*ino)));
+            }
         }
         paths
     }
@@ -237,5 +241,8 @@ impl Losses {
 
 /// The page number, if this attribute has the [`ATTRIBUTE`] prefix.
 pub(super) fn page_number(ino: Ino, name: &std::ffi::OsStr) -> Option<usize> {
-    name.to_str().filter(|_| ino == Ino::ROOT)?.strip_prefix(ATTRIBUTE)?.parse().ok()
+    if ino != Ino::ROOT {
+        return None;
+    }
+    name.to_str()?.strip_prefix(ATTRIBUTE)?.parse().ok()
 }

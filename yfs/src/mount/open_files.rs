@@ -156,7 +156,10 @@ impl OpenFiles {
     fn stays(&self, ino: Ino, used: &Use, log: Option<&Log>) -> bool {
         let is_recent = used.looked_up.is_some_and(|time| time.elapsed() < LOOKED_UP_FOR);
         let stays = used.handles > 0 || (used.is_unnamed || is_recent) && self.kernel.refers_to(ino);
-        if let Some(log) = log.filter(|_| !stays && used.noted > 0) {
+        if !stays
+            && used.noted > 0
+            && let Some(log) = log
+        {
             log.append_note(Change::Close(ino));
         }
         stays

@@ -84,7 +84,11 @@ impl PageCache {
 
     /// Starts dropping a file's pages.
     pub(crate) fn begin_drop(self: &Arc<Self>, ino: Ino) {
-        let Some((_, runtime)) = self.kernel.get().filter(|_| self.is_filled(ino)) else { return };
+        let Some((_, runtime)) = self.kernel.get() else { return };
+        if !self.is_filled(ino) {
+            return;
+        }
+
         // Do this first, so that a caller that finds the file no longer filled also finds the drop.
         let mut number = 0;
         self.drops.send_modify(|drops| {
@@ -130,7 +134,9 @@ impl PageCache {
     /// Starts dropping all pages, because an earlier session's locks are gone.
     pub(crate) fn begin_drop_all(self: &Arc<Self>) {
         let files: Vec<Ino> = self.files.borrow().keys().copied().collect();
-        files.into_iter().for_each(|ino| self.begin_drop(ino));
+        for ino in files {
+            self.begin_drop(ino);
+        }
     }
 
     /// Waits until a file's pages have been dropped. The caller must not hold the file.

@@ -127,11 +127,10 @@ impl Session {
     /// Free space for large files' data. A bucket does not report its free space, so it counts as 1 PiB until it is
     /// full.
     pub(crate) fn free_data_bytes(&self) -> u64 {
-        match self.copies.bucket().filter(|_| self.check_space().is_ok()) {
-            Some(_) if self.log.is_bucket_full() => 0,
-            Some(_) => 1 << 50,
-            None => self.free_bytes(),
+        if self.copies.bucket().is_none() || self.check_space().is_err() {
+            return self.free_bytes();
         }
+        if self.log.is_bucket_full() { 0 } else { 1 << 50 }
     }
 
     /// Whether even single blocks should go to disk, because the store's memory is half full.

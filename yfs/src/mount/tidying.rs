@@ -75,7 +75,9 @@ impl Window {
 impl Untidy {
     /// Records a change to the blocks from `first` to `last`.
     pub(super) fn note(&self, ino: Ino, first: u32, last: u32) {
-        (first / EXTENT_MAX_BLOCKS..=last / EXTENT_MAX_BLOCKS).for_each(|window| self.add(ino, window, Some(0)));
+        for window in first / EXTENT_MAX_BLOCKS..=last / EXTENT_MAX_BLOCKS {
+            self.add(ino, window, Some(0));
+        }
     }
 
     /// Adds a window, with the size of a change in bytes. With `None`, the file still counts as quiet.
@@ -214,7 +216,9 @@ impl Session {
     pub(super) fn write_extents(&self, held: &Held, extents: Vec<(u32, bytes::Bytes)>) {
         if !extents.is_empty() {
             let mut edit = Edit::new(self, [held]);
-            extents.into_iter().for_each(|(first, data)| edit.write_extent(held, first, data));
+            for (first, data) in extents {
+                edit.write_extent(held, first, data);
+            }
             edit.finish();
         }
     }

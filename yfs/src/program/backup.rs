@@ -83,10 +83,10 @@ fn verify(dir: &Path) -> Result<Outcome, String> {
 
 /// Prevents other commands from changing a complete backup.
 pub(super) fn lock_to_read(dir: &Path) -> Result<File, &'static str> {
-    let lock = File::open(dir.join(ID))
-        .ok()
-        .filter(|_| dir.join(FILE).exists())
-        .ok_or("no complete backup found; specify the directory of a completed 'yfs backup'")?;
+    let lock = match File::open(dir.join(ID)) {
+        Ok(lock) if dir.join(FILE).exists() => lock,
+        _ => return Err("no complete backup found; specify the directory of a completed 'yfs backup'"),
+    };
     lock.try_lock_shared().map_err(|_| "a backup is still writing to this directory; wait for it to finish")?;
     Ok(lock)
 }

@@ -37,7 +37,9 @@ pub(super) async fn run(flags: CheckFlags) -> ExitCode {
         Err(line) => return PROGRAM.complain(&line),
     };
     let is_intact = lines.is_empty();
-    skipped.iter().for_each(|line| PROGRAM.warn(line));
+    for line in &skipped {
+        PROGRAM.warn(line);
+    }
     match (is_intact, skipped.is_empty()) {
         (true, true) => lines.push("no errors".into()),
         (true, false) => lines.push("no errors found, but not all members were checked".into()),
@@ -149,7 +151,9 @@ async fn check_objects(
     let mut progress = Progress::new("objects checked", Some(extents.len() as u64));
     let reads = extents.iter().map(async |(extent, ino)| (ino, bucket.get(*extent, 0, u32::MAX).await.err()));
     let mut reads = futures::stream::iter(reads).buffered(VERIFIED_MAX);
-    while let Some((ino, error)) = reads.next().await.filter(|_| problems.len() < PROBLEMS_MAX) {
+    while let Some((ino, error)) = reads.next().await
+        && problems.len() < PROBLEMS_MAX
+    {
         match error {
             Some(ReadError::Failed(line)) => return Err(line),
             Some(lost @ ReadError::Lost(extent)) => {
@@ -209,7 +213,9 @@ async fn read_rows(reader: Reader, mut visit: impl FnMut(&Bytes, &[u8])) -> Resu
         let hint = |line| format!("{line}; if this keeps happening, check that member's log for database errors");
         let page = reader.next_page().await.map_err(hint)?;
         progress.add(page.rows.len() as u64);
-        page.rows.iter().for_each(|(key, value)| visit(key, value.as_deref().unwrap_or_default()));
+        for (key, value) in &page.rows {
+            visit(key, value.as_deref().unwrap_or_default());
+        }
         if page.is_last {
             reader.end().await;
             return Ok(());

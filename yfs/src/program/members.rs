@@ -202,7 +202,7 @@ async fn wait_for_others(copies: &Copies, store: &StoreClient, removed: u64) -> 
 async fn wait_for_mounts(copies: &Copies, store: &StoreClient) -> Result<(), String> {
     let age = Duration::from_millis(copies.wait_for_details(store).await?.view_age_ms);
     let has_mounts = copies.refresh().await?.iter().any(|(status, _)| !status.mounts.is_empty());
-    if let Some(left) = KNOWN_AFTER.checked_sub(age).filter(|_| has_mounts) {
+    if has_mounts && let Some(left) = KNOWN_AFTER.checked_sub(age) {
         PROGRAM.warn(&format!(
             "waiting {} for the mounts to learn about the previous membership change",
             wire::readable(left)

@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use rustix::mount::{UnmountFlags, unmount};
 use tokio::runtime::Handle;
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use wire::{Endpoint, Tls};
+use wire::Endpoint;
 
 use super::flags::MountFlags;
 use super::{PROGRAM, boot, directories, umount_helper};
@@ -96,7 +96,9 @@ fn read_certificates_on_hangup(mut hangups: Signal, settings: &MountSettings) {
     let certificates = [settings.locks_tls.clone(), settings.store_tls.clone()];
     drop(tokio::spawn(async move {
         while hangups.recv().await.is_some() {
-            certificates.iter().flatten().for_each(Tls::read_again);
+            for tls in certificates.iter().flatten() {
+                tls.read_again();
+            }
         }
     }));
 }

@@ -22,9 +22,10 @@ pub(super) fn verify(dir: &Path) -> Result<Outcome, Box<dyn Error>> {
     };
     let damage = contents.damage.iter().map(|damage| format!("{FILE}: {damage}; {effect}")).collect();
     let problems = [damage, contents.name_files(&lost)?, contents.problems].concat();
-    let summary = match problems.is_empty() {
-        true => "no errors".into(),
-        false => format!("the backup is damaged; run 'yfs backup {}' to repair and update it", dir.display()),
+    let summary = if problems.is_empty() {
+        "no errors".into()
+    } else {
+        format!("the backup is damaged; run 'yfs backup {}' to repair and update it", dir.display())
     };
     Ok(Outcome { problems, summary })
 }

@@ -30,9 +30,10 @@ pub(super) async fn tend(handle: Handle, readers: Arc<Readers>) {
 /// Submits housekeeping commands while this member is the primary.
 pub(super) async fn lead(handle: Handle, readers: Arc<Readers>) {
     loop {
-        let head = match handle.status().is_primary {
-            true => handle.visit(|store: &mut Store| store.head().clone()).await,
-            false => None,
+        let head = if handle.status().is_primary {
+            handle.visit(|store: &mut Store| store.head().clone()).await
+        } else {
+            None
         };
         // Read the view after the state, so that it lists any member that has just registered its directory.
         let due = head.zip(handle.status().view.as_ref()).and_then(|(head, view)| due(&head, view, &readers));

@@ -152,17 +152,18 @@ impl Files {
         let new = Opened::new(new.database)?;
         let checkpoint = Arc::clone(&new.checkpoint);
         let mut inner = self.inner.lock();
-        inner
-            .followers
-            .drain(..)
-            .filter_map(|follower| follower.upgrade())
-            .for_each(|follower| *follower.lock() = None);
+        for follower in inner.followers.drain(..).filter_map(|follower| follower.upgrade()) {
+            *follower.lock() = None;
+        }
         inner.own = Some(new);
         Ok(checkpoint)
     }
 
     fn write(&self, changes: &Changes, is_first: bool) -> io::Result<Arc<Checkpoint>> {
-        let own = self.loaded().own.as_ref().filter(|_| !is_first).map(|own| own.database.clone());
+        let own = match &self.loaded().own {
+            Some(own) if !is_first => Some(own.database.clone()),
+            _ => None,
+        };
         let Some(database) = own else {
             let database = Database::create(&self.path(FIRST))?;
             database.write(changes)?;

@@ -108,7 +108,9 @@ fn use_database(path: &Path, mut rows: BTreeMap<Bytes, Bytes>, seed: u64) -> Opt
     let some: Vec<Bytes> = rows.keys().skip(seed as usize % 7).step_by(7).cloned().collect();
     // A write must not give a damaged page a new checksum.
     if seed.is_multiple_of(2) {
-        some.iter().for_each(|key| drop(rows.remove(key)));
+        for key in &some {
+            rows.remove(key);
+        }
         database.write(some.iter().map(|key| (key, &None))).ok()?;
     }
     let checkpoint = database.read().ok()?;
@@ -215,7 +217,9 @@ fn tree() -> Image {
             inode.size = 3 * BLOCK_BYTES as u64;
             let extent = ExtentId { mount: MountId(1), number };
             image.set_run(ino, 2, Run { extent, first: 0, count: 1 });
-            [0, 2].into_iter().for_each(|block| image.write(ino, block, 0, &vec![number as u8; 300].into()));
+            for block in [0, 2] {
+                image.write(ino, block, 0, &vec![number as u8; 300].into());
+            }
         }
         let entry = Object::Entry(Entry { ino, kind: inode.kind().as_raw_mode(), place: number });
         image.set(Key::new(dir, Part::Entry(format!("{number:0200}").into())), (number > 1).then_some(entry));
@@ -253,7 +257,9 @@ fn a_lost_page_of_a_backup_costs_only_its_files_and_each_is_named() {
         // `tree` writes no head (the row with the global state), so the salvage must infer this flag from the patched
         // blocks, which have a small write on top of an extent.
         assert!(head.has_patches);
-        image.rows.range(keys::HEAD, keys::END, Order::Ascending).for_each(|(key, value)| checker.add(&key, &value));
+        for (key, value) in image.rows.range(keys::HEAD, keys::END, Order::Ascending) {
+            checker.add(&key, &value);
+        }
         assert_eq!(checker.finish(), [""; 0], "{lines:?}");
         // The files in `tree` are inodes 10 to 129. Each is three blocks long, and has an extent with the same number.
         let (kept, lost): (Vec<_>, Vec<_>) = (10..130).map(Ino).partition(|ino| image.inode(*ino).is_some());

@@ -81,7 +81,9 @@ fn store_with_backup(files: u64) -> Option<(Cluster, PathBuf)> {
 fn a_flipped_bit_in_an_extent_of_a_backup_costs_one_file_until_the_next_backup() {
     let Some((cluster, backup)) = store_with_backup(20) else { return };
     flip(&extent_of(&backup, 7), 5);
-    ["file-system", "extents/id"].into_iter().for_each(|name| flip(&backup.join(name), 7));
+    for name in ["file-system", "extents/id"] {
+        flip(&backup.join(name), 7);
+    }
     let (restored, result) = restore(&backup);
     assert_names_only(&result, "/7");
     assert_has(&restored.mount(1), (0..20).filter(|number| *number != 7));
@@ -126,7 +128,9 @@ fn an_extent_that_the_store_has_lost_costs_one_file_and_the_earlier_backup_is_ke
     for number in [1, 4] {
         fs::remove_file(extent_of(&cluster.dir().join("store-1"), number)).expect("removed");
     }
-    (0..2).for_each(|_| assert_names_only(&back_up(&cluster, &backup), "/new/4"));
+    for _ in 0..2 {
+        assert_names_only(&back_up(&cluster, &backup), "/new/4");
+    }
     let (restored, result) = restore(&backup);
     assert_names_only(&result, "/new/4");
     assert_has(&restored.mount(1), 1..3);
@@ -256,7 +260,9 @@ fn a_store_of_format_3_opens_with_its_patches_and_serves_as_a_backup() {
     let member = copy.path().join("store-1");
     fs::write(member.join("file-system"), "").expect("written");
     let (restored, (status, _)) = restore(&member);
-    [5, 20_000].into_iter().for_each(|offset| data[offset..offset + 5].copy_from_slice(b"PATCH"));
+    for offset in [5, 20_000] {
+        data[offset..offset + 5].copy_from_slice(b"PATCH");
+    }
     assert!(status == 0 && fs::read(restored.mount(1).join("patched")).expect("read") == data);
     let cluster = Cluster::start_in(unpack("store-format-3"), &ONE);
     data[40_000..40_005].copy_from_slice(b"PATCH");

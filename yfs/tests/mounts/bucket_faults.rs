@@ -87,7 +87,9 @@ fn an_upload_without_an_answer_loses_no_file_while_another_mount_waits() {
         let data = random_bytes(1, 8 * MIB + 5);
         let [one, other] = [1, 2].map(|mount| test.path(mount, round));
         fs::create_dir(&one).and_then(|()| fs::write(one.join("large"), &data)).expect("written");
-        (0..100).for_each(|number| fs::write(one.join(number.to_string()), [number]).expect("written"));
+        for number in 0..100 {
+            fs::write(one.join(number.to_string()), [number]).expect("written");
+        }
         assert_eq!(fs::read_dir(&other).expect("listed").count(), 101);
         assert!(has(&other.join("large"), &data));
         assert!((0..100).all(|number| has(&other.join(number.to_string()), &[number])));

@@ -98,7 +98,9 @@ impl Cluster {
         let parent = format!("PPid:\t{}\n", self.child.id());
         let runs =
             |id: &str| std::fs::read_to_string(format!("/proc/{id}/status")).is_ok_and(|it| it.contains(&parent));
-        names.filter(|(_, id)| runs(id)).for_each(|(name, _)| self.signal(name, Signal::KILL));
+        for (name, _) in names.filter(|(_, id)| runs(id)) {
+            self.signal(name, Signal::KILL);
+        }
         self.stop();
         change(self.dir.path());
         (self.child, self.instructions) = start(self.dir.path(), &self.arguments);

@@ -63,9 +63,12 @@ fn step(dir: &Path, random: &mut impl FnMut(u64) -> u64) -> Result<String, io::E
             file.set_len(value)?;
             Ok(String::new())
         }),
-        10 => fs::metadata(&one).map(|found| match found.is_dir() {
-            true => format!("directory with {} links", found.nlink()),
-            false => format!("{} bytes, {} links, mode {:o}", found.len(), found.nlink(), found.mode()),
+        10 => fs::metadata(&one).map(|found| {
+            if found.is_dir() {
+                format!("directory with {} links", found.nlink())
+            } else {
+                format!("{} bytes, {} links, mode {:o}", found.len(), found.nlink(), found.mode())
+            }
         }),
         11 => fs::read_dir(&one).map(|entries| {
             let names: BTreeSet<_> = entries.filter_map(|entry| Some(entry.ok()?.file_name())).collect();
@@ -130,7 +133,9 @@ fn links_that_both_mounts_create_are_all_counted() {
         let linked = at_once(&mounts, |mount| {
             let own = mount.display().to_string().replace('/', "-");
             let link = |name: String| fs::hard_link(mount.join("file"), mount.join(name));
-            (0..rounds).for_each(|round| link(format!("{own}-{round}")).expect("no other mount uses this name"));
+            for round in 0..rounds {
+                link(format!("{own}-{round}")).expect("no other mount uses this name");
+            }
             (0..rounds).filter(|round| link(format!("lock-{round}")).is_ok()).count()
         });
         assert_eq!(linked[0] + linked[1], rounds, "only one mount can create each lock file: {linked:?}");
@@ -153,7 +158,9 @@ fn lines_that_both_mounts_append_are_complete() {
         at_once(&mounts, |mount| {
             let mut file = OpenOptions::new().create(true).append(true).open(mount.join("log")).expect("opened");
             let name = mount.display().to_string();
-            lines(&name).iter().for_each(|line| file.write_all(line.as_bytes()).expect("appended"));
+            for line in lines(&name) {
+                file.write_all(line.as_bytes()).expect("appended");
+            }
         });
         let text = fs::read_to_string(mounts[0].join("log")).expect("read");
         for mount in &mounts {
@@ -175,7 +182,9 @@ fn the_largest_appends_that_the_manual_promises_stay_whole() {
                 let data = vec![u8::from(mount == mounts[0]); bytes + 1];
                 // An odd address makes each buffer touch one more page.
                 let slices = vec![std::io::IoSlice::new(&data[1..]); buffers];
-                (0..4).for_each(|_| assert_eq!(file.write_vectored(&slices).expect("appended"), buffers * bytes));
+                for _ in 0..4 {
+                    assert_eq!(file.write_vectored(&slices).expect("appended"), buffers * bytes);
+                }
             });
             let all = fs::read(mounts[0].join(name)).expect("read");
             assert!(all.chunks(buffers * bytes).all(|call| !call.contains(&(1 - call[0]))));

@@ -110,9 +110,13 @@ fn the_file_system_survives_the_crash_of_any_server() {
             let read = fs::read_to_string(mounts[(round + 1) % 2].join("file")).expect("read");
             assert_eq!(read, round.to_string());
         };
-        (0..10).for_each(write);
+        for round in 0..10 {
+            write(round);
+        }
         cluster.signal(server, Signal::KILL);
-        (10..30).for_each(write);
+        for round in 10..30 {
+            write(round);
+        }
         assert_eq!(cluster.check(), "no errors\n");
     }
 }

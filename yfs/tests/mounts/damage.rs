@@ -54,7 +54,9 @@ pub(crate) fn flip(path: &Path, bit: usize) {
 pub(crate) fn flip_inner_keys(path: &Path, prefix: &[u8]) {
     let offsets = inner_keys(&fs::read(path).expect("read"), prefix);
     assert!(!offsets.is_empty(), "no inner page has such a key");
-    offsets.into_iter().for_each(|offset| flip(path, 8 * offset));
+    for offset in offsets {
+        flip(path, 8 * offset);
+    }
 }
 
 /// For each inner page, finds the offset of the middle key among those with this prefix.
@@ -150,7 +152,9 @@ fn an_unused_extent_stays_until_a_second_member_agrees() {
     let began = Instant::now();
     fs::remove_file(cluster.mount(1).join("0")).and_then(|()| File::open(cluster.mount(1))?.sync_all()).expect("ok");
     sleep(DELAY / 3);
-    [2, 3].into_iter().for_each(|id| cluster.kill_member(id));
+    for id in [2, 3] {
+        cluster.kill_member(id);
+    }
     if began.elapsed() >= DELAY {
         return test_size::skip("the other members lived long enough to agree");
     }
@@ -208,7 +212,9 @@ fn the_check_reports_a_stopped_member_and_a_file_of_another_extent_is_replaced()
     let _member = start_and_repair(&cluster, 1);
     assert_has(&cluster.mount(2), 0..2);
     assert!(fs::read(&paths[1]).expect("read") == right);
-    ["mount 1", "mount 2"].into_iter().for_each(|mount| cluster.signal(mount, Signal::KILL));
+    for mount in ["mount 1", "mount 2"] {
+        cluster.signal(mount, Signal::KILL);
+    }
 }
 
 #[test]
@@ -297,7 +303,9 @@ fn flip_anywhere(dir: &Path, random: &mut Pcg64) -> String {
                 8 * 4096 * number + random.random_range(0..8 * used)
             });
             let bits: Vec<usize> = bits.collect();
-            bits.iter().for_each(|bit| flip(&path, *bit));
+            for bit in &bits {
+                flip(&path, *bit);
+            }
             return format!("bits {bits:?} of {}", path.display());
         }
     }
@@ -316,9 +324,10 @@ fn start_and_repair(cluster: &Cluster, id: usize) -> Process {
             let log = log(cluster, id);
             let line = log.lines().rfind(|line| line.starts_with("yfs: ")).unwrap_or_else(|| panic!("{log}"));
             eprintln!("{line}");
-            match line.contains("state.redb") {
-                true => fs::remove_file(dir.join("state.redb")).expect("removed"),
-                false => fs::remove_dir_all(&dir).expect("removed"),
+            if line.contains("state.redb") {
+                fs::remove_file(dir.join("state.redb")).expect("removed");
+            } else {
+                fs::remove_dir_all(&dir).expect("removed");
             }
             member = cluster.start_member(id);
         }
@@ -355,5 +364,7 @@ fn random_flips_in_the_files_of_one_member_lose_nothing() {
         assert_has(&reader, 0..FILES);
         assert_eq!(fs::read_to_string(reader.join("last")).expect("read"), seed.to_string());
     }
-    ["mount 1", "mount 2"].into_iter().for_each(|mount| cluster.signal(mount, Signal::KILL));
+    for mount in ["mount 1", "mount 2"] {
+        cluster.signal(mount, Signal::KILL);
+    }
 }

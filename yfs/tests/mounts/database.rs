@@ -34,8 +34,9 @@ pub(crate) fn repeated(line: &str, length: usize) -> Vec<u8> {
 pub(crate) fn assert_has_old_files(cluster: &Cluster) {
     let root = cluster.mount(1);
     let read = |name: &str| fs::read(root.join(name)).expect(name);
-    (1..=100)
-        .for_each(|number| assert!(read(&format!("d/f{number}")) == repeated(&format!("file {number}"), 70 * number)));
+    for number in 1..=100 {
+        assert!(read(&format!("d/f{number}")) == repeated(&format!("file {number}"), 70 * number));
+    }
     assert!(read("numbers") == (1..=60_000).flat_map(|number| format!("{number}\n").into_bytes()).collect::<Vec<_>>());
     let mut large = repeated("large", 2 << 20);
     large[100_000] = b'X';
@@ -228,8 +229,12 @@ fn members_that_are_behind_or_lack_their_database_copy_it_under_load() {
     }
     drop(members.remove(1));
     assert_has_files(&other.join("missed"), 1500);
-    (0..rounds).for_each(|round| assert_has_files(&other.join(format!("load-{round}")), 5));
+    for round in 0..rounds {
+        assert_has_files(&other.join(format!("load-{round}")), 5);
+    }
     assert!(!other.join("removed").exists());
     assert_eq!(cluster.check(), "no errors\n");
-    ["mount 1", "mount 2"].into_iter().for_each(|mount| cluster.signal(mount, Signal::KILL));
+    for mount in ["mount 1", "mount 2"] {
+        cluster.signal(mount, Signal::KILL);
+    }
 }

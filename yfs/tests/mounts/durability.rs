@@ -21,7 +21,9 @@ type Case<'a> = (&'a str, &'a [&'a str], &'a (dyn Fn(&Path, &Path) + Sync));
 fn survives_a_kill(cases: &[Case<'_>]) {
     let Some(cluster) = Cluster::small() else { return };
     let (cluster, living) = (&cluster, &cluster.mount(1));
-    cases.iter().for_each(|(name, ..)| fs::create_dir(living.join(name)).expect("created"));
+    for (name, ..) in cases {
+        fs::create_dir(living.join(name)).expect("created");
+    }
     std::thread::scope(|scope| {
         for (name, options, write) in cases {
             scope.spawn(move || {
@@ -44,7 +46,9 @@ fn create(path: &Path, flags: i32) -> File {
 fn synchronous_writes_survive_a_kill_of_the_mount() {
     let write = |path: &Path, flags| {
         let mut file = create(path, flags);
-        TEXT.chunks(1).for_each(|byte| file.write_all(byte).expect("written"));
+        for byte in TEXT.chunks(1) {
+            file.write_all(byte).expect("written");
+        }
     };
     survives_a_kill(&[
         ("o-sync", &[], &|own, _| write(own, libc::O_SYNC)),
@@ -138,7 +142,9 @@ fn with_errors_continue_a_loss_is_reported_once_to_each_open_file() {
 fn umount_returns_when_the_changes_are_stored() {
     let Some(cluster) = Cluster::small() else { return };
     let [helpers, dir] = ["sbin", "helper"].map(|name| cluster.dir().join(name));
-    [&helpers, &dir].into_iter().for_each(|dir| fs::create_dir(dir).expect("created"));
+    for dir in [&helpers, &dir] {
+        fs::create_dir(dir).expect("created");
+    }
     for name in ["mount.yfs", "umount.yfs"] {
         symlink(program(), helpers.join(name)).expect("linked");
     }

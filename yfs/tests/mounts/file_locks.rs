@@ -136,7 +136,9 @@ fn y14_a_conflict_ends_only_the_locks_of_its_file() {
     assert_eq!(fs::read(cluster.mount(1).join("own/data")).expect("read"), b"text");
     assert_eq!(losses(&mount.dir, &[]), (Some(1), "/late-taken\n/taken\n".into()));
     drop((untouched, read, late, changed));
-    names.into_iter().for_each(|name| wait_until("the lock is free", || rival_locks(name).is_ok()));
+    for name in names {
+        wait_until("the lock is free", || rival_locks(name).is_ok());
+    }
 }
 
 #[test]
@@ -219,7 +221,9 @@ fn a_lost_flock_is_listed_until_it_is_unlocked_or_acknowledged() {
     sync(&mount);
     outlast_lease(&cluster, &mount, |other| {
         // The removal alone would only end the lock once the kernel forgets the inode, which it does in the background.
-        ["taken", "removed"].into_iter().for_each(|name| take_lock(&other.join(name)));
+        for name in ["taken", "removed"] {
+            take_lock(&other.join(name));
+        }
         fs::remove_file(other.join("removed")).and_then(|()| File::open(other)?.sync_all()).expect("removed");
     });
     wait_for_session(&mount);
@@ -476,7 +480,9 @@ fn the_pages_of_a_file_without_a_name_are_no_loss() {
     sync(&mount);
     outlast_lease(&cluster, &mount, |_| {});
     wait_for_session(&mount);
-    programs.into_iter().for_each(Python::run_to_end);
+    for process in programs {
+        process.run_to_end();
+    }
     assert_eq!(losses(&mount.dir, &[]), (Some(0), String::new()));
 }
 
@@ -586,7 +592,10 @@ fn cut_off_sqlite(has_rival: bool) {
     sync(&mount);
     mount.link.set_cut(true);
     outlast_lease(&cluster, &mount, |dir| {
-        for (_, name, _) in programs.iter().filter(|_| has_rival) {
+        if !has_rival {
+            return;
+        }
+        for (_, name, _) in &programs {
             assert_eq!(
                 other.run(&format!("{}; db.execute('insert into t values (4)'); db.close()", connect(dir, name))),
                 0

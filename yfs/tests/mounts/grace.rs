@@ -48,7 +48,8 @@ fn a_fatal_signal_ends_a_wait_and_a_handled_one_does_not() {
     signal(&handles, Signal::USR1);
     for fatal in [Signal::TERM, Signal::KILL] {
         let killed = waiting(&mount, r#"exec 3< "$1/other""#);
-        [Signal::USR1, fatal].into_iter().for_each(|it| signal(&killed, it));
+        signal(&killed, Signal::USR1);
+        signal(&killed, fatal);
         assert_eq!(ended(killed).signal(), Some(fatal.as_raw()));
     }
     mount.link.set_cut(false);

@@ -48,7 +48,9 @@ fn assert_no_lost_update(test: &str, turns: &[&str]) {
                     scope.spawn(move || assert_eq!(process.run(line), 0, "{turn}"));
                 }
             });
-            processes.into_iter().for_each(Python::run_to_end);
+            for process in processes {
+                process.run_to_end();
+            }
             let count =
                 u64::from_le_bytes(fs::read(mounts[0].join("data")).expect("read").try_into().expect("8 bytes"));
             if count != 2 * (TURNS + 1) {
@@ -93,7 +95,9 @@ fn k7_a_downgrade_passes_the_changes_of_a_mapping_to_readers() {
             assert_eq!(reader.run("assert count() == 0"), 0);
             assert_eq!(writer.run(&format!("{call}(other, LOCK_EX); add(); {call}(other, LOCK_SH)")), 0);
             assert_eq!(reader.run(&format!("{call}(other, LOCK_SH); assert count() == 1")), 0, "{call}");
-            [writer, reader].into_iter().for_each(Python::run_to_end);
+            for process in [writer, reader] {
+                process.run_to_end();
+            }
         }
     });
 }
@@ -109,7 +113,9 @@ fn k7_the_exit_of_a_holder_passes_on_the_changes_of_another_process() {
             assert_eq!([next.run("assert count() == 0"), worker.run("add()")], [0, 0]);
             drop(holder);
             assert_eq!(next.run(&format!("{call}(other, LOCK_EX); assert count() == 1")), 0, "{call}");
-            [worker, next].into_iter().for_each(Python::run_to_end);
+            for process in [worker, next] {
+                process.run_to_end();
+            }
         }
     });
 }

@@ -48,10 +48,14 @@ fn a_lock_ends_with_its_open_file() {
 fn a_conversion_of_flock_drops_the_old_lock_first() {
     with_mounts("conversion", |mounts| {
         let files = mounts.each_ref().map(|mount| open(&mount.join("file")));
-        files.iter().for_each(|file| flock(file, FlockOperation::LockShared).expect("locked"));
+        for file in &files {
+            flock(file, FlockOperation::LockShared).expect("locked");
+        }
         assert_eq!(flock(&files[0], FlockOperation::NonBlockingLockExclusive), Err(Errno::AGAIN));
         assert_eq!(flock(&files[1], FlockOperation::NonBlockingLockExclusive), Ok(()));
-        files.iter().rev().for_each(|file| flock(file, FlockOperation::LockShared).expect("locked"));
+        for file in files.iter().rev() {
+            flock(file, FlockOperation::LockShared).expect("locked");
+        }
         at_once(&mounts, |mount| {
             let file = &files[usize::from(mount == mounts[1])];
             flock(file, FlockOperation::LockExclusive).expect("converted");
@@ -108,7 +112,9 @@ fn a_listing_returns_each_file_once_while_its_reader_renames_and_adds_files() {
     // The names are long, so that the kernel needs several requests.
     let name = |number: usize| format!("{number:0200}");
     with_mounts("listing", |[mount, _]| {
-        (0..FILES).for_each(|number| drop(File::create(mount.join(name(number))).expect("created")));
+        for number in 0..FILES {
+            File::create(mount.join(name(number))).expect("created");
+        }
         let mut listed = 0;
         for entry in fs::read_dir(&mount).expect("opened").take(2 * FILES) {
             listed += 1;

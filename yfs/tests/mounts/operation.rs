@@ -69,7 +69,9 @@ fn all_members_are_exchanged_while_the_file_system_is_mounted() {
         assert!(fs::read(cluster.mount(2).join(number.to_string())).expect("read") == random_bytes(number, SIZE));
     }
     assert!(ask(&moved, &["check", "--data"]).starts_with("no errors"));
-    ["mount 1", "mount 2"].into_iter().for_each(|mount| cluster.signal(mount, Signal::KILL));
+    for mount in ["mount 1", "mount 2"] {
+        cluster.signal(mount, Signal::KILL);
+    }
 }
 
 #[test]

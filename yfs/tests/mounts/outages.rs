@@ -38,7 +38,9 @@ fn while_the_store_is_down_for_all_waits_do_not_add_up_and_no_change_is_lost() {
     let reader = open(&reading.dir.join("clean"));
     clean.write_all_at(b"text", 0).and_then(|()| clean.sync_all()).expect("synced");
     changed.write_all_at(b"old", 0).and_then(|()| changed.sync_all()).expect("synced");
-    [&writing, &reading].iter().for_each(|mount| mount.link.set_cut(true));
+    for mount in [&writing, &reading] {
+        mount.link.set_cut(true);
+    }
     changed.write_all_at(b"new", 0).expect("written");
     let began = Instant::now();
     std::thread::scope(|scope| {
@@ -48,7 +50,9 @@ fn while_the_store_is_down_for_all_waits_do_not_add_up_and_no_change_is_lost() {
         }
     });
     assert!(began.elapsed() < Duration::from_secs(50), "{:?}", began.elapsed());
-    [&writing, &reading].iter().for_each(|mount| mount.link.set_cut(false));
+    for mount in [&writing, &reading] {
+        mount.link.set_cut(false);
+    }
     changed.sync_all().expect("nothing was lost");
     assert_eq!(fs::read(reading.dir.join("changed")).expect("read"), b"new");
 }

@@ -178,7 +178,9 @@ impl World {
         let dir = tempfile::tempdir().expect("a directory");
         let roots = [(); 2].map(|()| dir.path().into());
         let mut world = World { roots, files: Default::default(), local: Some(dir), can_be_full: false };
-        steps.iter().for_each(|step| drop(world.apply(step)));
+        for step in steps {
+            drop(world.apply(step));
+        }
         world
     }
 
@@ -276,7 +278,9 @@ impl World {
 
     fn close(&mut self, slot: usize) {
         // A process started by another test briefly inherits this descriptor, and with it the locks.
-        if let Some(file) = self.files[slot].take().filter(|_| self.local.is_some()) {
+        if let Some(file) = self.files[slot].take()
+            && self.local.is_some()
+        {
             sys::flock(&file, FlockOperation::Unlock).and(set_lock(&file, libc::F_UNLCK, 0, 0)).expect("unlocked");
         }
     }
@@ -442,7 +446,9 @@ fn run(cluster: &Cluster, proxy: Option<&Proxy>, seed: u64) {
         proxy.inspect(|proxy| proxy.heal());
         mounts.insert(victim, start(victim));
     }
-    if let Some(proxy) = proxy.filter(|_| variable("YFS_TEST_SECONDS").is_some()) {
+    if let Some(proxy) = proxy
+        && variable("YFS_TEST_SECONDS").is_some()
+    {
         run.read_in_outage(proxy);
         proxy.heal();
     }

@@ -117,7 +117,9 @@ fn a_program_continues_after_a_cut_and_a_second_cut_during_the_replay() {
     sync(&mount);
     assert!(!has_large_file || mount.log().matches("replaying").count() >= 2);
     let other = cluster.mount(1).join("own");
-    (0..FILES).for_each(|it| assert!(fs::read(other.join(it.to_string())).expect("read") == content(it), "{it}"));
+    for number in 0..FILES {
+        assert!(fs::read(other.join(number.to_string())).expect("read") == content(number), "{number}");
+    }
     assert_eq!(fs::read_dir(other).expect("listed").count(), FILES + 2);
     assert_eq!(losses(&mount.dir, &[]), (Some(0), String::new()));
     assert_eq!(cluster.ask(&["check", "--data"]), "no errors\n");
@@ -143,7 +145,9 @@ fn a_use_by_another_mount_ends_the_replay_and_the_mount_refuses_changes_until_it
         let reader = File::open(mount.dir.join("own/after")).expect("opened");
         let written = |file: &File| file.write_all_at(b"new", 0).expect("written");
         mount.link.set_cut(true);
-        files.iter().for_each(written);
+        for file in &files {
+            written(file);
+        }
         drop(files);
         outlast_lease(&cluster, &mount, |other| rival_uses(&other.join("shared")).expect("used"));
 

@@ -258,7 +258,9 @@ fn processes_on_one_mount_share_a_tdb_database_that_another_mount_then_reads() {
         let connect = "db = tdb.Tdb('a.tdb', 0, tdb.DEFAULT, os.O_RDWR | os.O_CREAT)";
         assert_eq!(run_at_once(&mut processes, &format!("{connect}\n{STORE}")), [0; 3]);
         fs::read(second.join("a.tdb")).expect("a backup can read it");
-        processes.into_iter().for_each(Python::run_to_end);
+        for process in processes {
+            process.run_to_end();
+        }
         let mut next = start_with("tdb", &second).expect("started");
         assert_eq!(next.run(&format!("{connect}; writers = range(3); {CHECK}")), 0);
     });
@@ -364,7 +366,9 @@ fn a_database_continues_after_an_outage_and_is_still_claimed() {
     for (database, mut idle, mut writer) in holders {
         database.assert_rejected(&other);
         assert_eq!([writer.run("counter.commit()"), idle.run(INCREMENT)], [0, 0], "{database:?}");
-        [idle, writer].into_iter().for_each(Python::run_to_end);
+        for process in [idle, writer] {
+            process.run_to_end();
+        }
         database.assert_count(&other, 12);
     }
     assert_eq!(losses(&mount.dir, &[]).0, Some(0));

@@ -28,7 +28,9 @@ fn copy(kbit_per_second: u64, fast_bytes: usize, sizes: &[usize]) {
         }
         writer.join().expect("it ends").expect("stored");
     });
-    files().for_each(|(name, data)| assert!(fs::read(other.join(&name)).expect("read") == data, "{name}"));
+    for (name, data) in files() {
+        assert!(fs::read(other.join(&name)).expect("read") == data, "{name}");
+    }
     assert!(!slow.log().contains("lost its session"));
 }
 

@@ -55,7 +55,9 @@ fn holes_stay_holes_and_a_listing_survives_changes() {
     let [one, other] = [1, 2].map(|number| cluster.mount(number).join("dir"));
     fs::create_dir(&one).expect("created");
     File::create(one.join("0")).expect("created");
-    (1..1100).for_each(|number| fs::hard_link(one.join("0"), one.join(number.to_string())).expect("linked"));
+    for number in 1..1100 {
+        fs::hard_link(one.join("0"), one.join(number.to_string())).expect("linked");
+    }
     let mut names = Vec::new();
     for (index, entry) in fs::read_dir(&other).expect("opened").enumerate() {
         names.push(entry.expect("listed").file_name().to_string_lossy().parse::<u32>().expect("an old name"));
@@ -78,7 +80,9 @@ fn the_cache_of_a_file_that_keeps_changing_does_not_grow_with_the_file() {
     let file = File::create_new(cluster.mount(1).join("large")).expect("created");
     let data = random_bytes(1, MIB);
     let mut read = vec![0; MIB as usize];
-    (0..FILE_MIB).for_each(|part| file.write_all_at(&data, part * MIB).expect("written"));
+    for part in 0..FILE_MIB {
+        file.write_all_at(&data, part * MIB).expect("written");
+    }
     for part in 0..FILE_MIB {
         file.write_all_at(&part.to_le_bytes(), FILE_MIB * MIB).expect("written");
         file.read_exact_at(&mut read, part * MIB).expect("read");
@@ -101,7 +105,9 @@ fn a_huge_file_is_cleared_in_steps_and_a_crash_leaves_its_beginning() {
     let cluster = Cluster::start(&["--replicas", "1", "--mounts", "1"]);
     let slow = Mount::start(&cluster, "slow", &["--lease", "5"]);
     let file = File::create(slow.dir.join("huge")).expect("created");
-    (0..60).for_each(|gib| file.write_all_at(&[7; BLOCK as usize], gib * GIB).expect("written"));
+    for gib in 0..60 {
+        file.write_all_at(&[7; BLOCK as usize], gib * GIB).expect("written");
+    }
     // The size, and the number of data bytes at the start of each GiB.
     let seen = || {
         let file = File::open(cluster.mount(1).join("huge")).expect("opened");
@@ -140,7 +146,9 @@ fn large_writes_from_an_unaligned_buffer_make_about_one_extent_each() {
     let mut file = File::create(cluster.mount(1).join("file")).expect("created");
     // The kernel splits a write that touches more than 256 pages.
     let data = &buffer[buffer.as_ptr().align_offset(4096) + 16..][..MIB as usize];
-    (0..16).for_each(|_| file.write_all(data).expect("written"));
+    for _ in 0..16 {
+        file.write_all(data).expect("written");
+    }
     file.sync_all().expect("stored");
     // The mount may tidy the file if the test is delayed between two writes.
     assert!(cluster.extents(1).len() < 28, "{:?}", cluster.extents(1));
@@ -157,7 +165,9 @@ fn data_leaves_the_database_and_unused_parts_of_extents_are_freed() {
     let mut files = [("pieces", 900 << 10), ("random", 4 * MIB), ("punched", 4 * MIB)]
         .map(|(name, size)| (name, random_bytes(size, size)));
     let mut file = File::create(path(1, "pieces")).expect("created");
-    files[0].1.chunks(10_240).for_each(|piece| file.write_all(piece).expect("written"));
+    for piece in files[0].1.chunks(10_240) {
+        file.write_all(piece).expect("written");
+    }
     let open = |(name, data): &(&str, Vec<u8>)| {
         fs::write(cluster.mount(1).join(name), data)
             .and_then(|()| File::options().write(true).open(cluster.mount(1).join(name)))
@@ -219,7 +229,9 @@ fn damaged_extents_are_replaced_and_a_lost_one_is_reported() {
     });
     wait_until("the members have scrubbed their extents", || is_whole(0) && is_whole(1));
     fs::remove_file(path(2, 0)).expect("removed");
-    (1..=3).for_each(|member| damage(member, 2));
+    for member in 1..=3 {
+        damage(member, 2);
+    }
     let report = cluster.ask(&["check", "--data"]);
     let lost = format!("inode {ino}: no good copy of extent {} was found\n", names[2].display());
     assert!(report.starts_with(&lost) && report.contains("found 1 missing or damaged extent replica;"), "{report}");

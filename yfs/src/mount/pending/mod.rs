@@ -129,7 +129,9 @@ impl Pending {
 
     /// Marks all records as coming from an earlier session.
     pub(super) fn mark_as_replay(&mut self) {
-        self.entries.iter_mut().for_each(|entry| entry.is_replayed = true);
+        for entry in &mut self.entries {
+            entry.is_replayed = true;
+        }
     }
 
     /// Appends an operation's record, and assigns ids to its extents.

@@ -58,7 +58,9 @@ impl VerifiedFile {
         for (root, widths) in walk::tables(&this.file, internal, &mut note)? {
             walk::walk(&this.file, root, widths, None, &mut note)?;
         }
-        walk::tables(&this.file, own, &mut note)?.into_iter().for_each(|(root, _)| this.note_child(root));
+        for (root, _) in walk::tables(&this.file, own, &mut note)? {
+            this.note_child(root);
+        }
         Ok(this)
     }
 
@@ -96,7 +98,9 @@ impl VerifiedFile {
         }
         let is_whole = format::checksum(page, Widths::default()).is_some_and(|it| it as u32 | FROM_PARENT == noted);
         if is_whole && let Some(Node::Branch { children, .. }) = format::node(page, Widths::default()) {
-            children.into_iter().for_each(|child| self.note_child(child));
+            for child in children {
+                self.note_child(child);
+            }
         }
         is_whole
     }

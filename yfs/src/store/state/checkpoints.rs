@@ -183,11 +183,16 @@ impl Store {
     pub(crate) fn checkpoint(&mut self) {
         self.finish_checkpoint(false);
         let Progress { included, durable, writing, .. } = self.progress;
-        let Some(Marker { id, .. }) = self.marker().filter(|_| writing.is_none()) else { return };
+        let Some(Marker { id, .. }) = self.marker() else { return };
+        if writing.is_some() {
+            return;
+        }
         if durable == included {
             // The disk may have moved the checkpoint to a smaller file, and the old one takes up space while it is
             // open.
-            self.disk.open(Marker { id, op: durable }).into_iter().for_each(|base| self.image.rows.rebase(base));
+            if let Some(base) = self.disk.open(Marker { id, op: durable }) {
+                self.image.rows.rebase(base);
+            }
         } else {
             self.image.rows = self.all_rows();
             self.disk.write(self.image.rows.freeze(), durable == 0);

@@ -219,7 +219,9 @@ impl Image {
         let parts = self.range(Key::new(ino, Part::Inode).to_bytes(), keys::block_count(ino));
         let keys: Vec<Key> = parts.map(|(key, _)| key).take(limit.saturating_add(1)).collect();
         let is_all = keys.len() <= limit;
-        keys.into_iter().take(limit).for_each(|key| self.set(key, None));
+        for key in keys.into_iter().take(limit) {
+            self.set(key, None);
+        }
         is_all
     }
 

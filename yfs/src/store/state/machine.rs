@@ -135,7 +135,9 @@ impl Head {
         // Treat the next mount as using a new lock service, so that its locks are newer than all earlier ones.
         self.locks = 0;
         self.copies = BTreeMap::new();
-        self.removed.iter_mut().for_each(Removed::clear);
+        if let Some(removed) = &mut self.removed {
+            removed.clear();
+        }
         self.upgraded = Some(Upgraded { id, dying, ..Upgraded::default() });
     }
 
@@ -296,7 +298,9 @@ impl Store {
             }
             self.head.locks = locks;
             self.head.lock_services += 1;
-            self.head.removed.iter_mut().for_each(Removed::clear);
+            if let Some(removed) = &mut self.head.removed {
+                removed.clear();
+            }
         }
         if let Some((id, _)) = self.head.mounts.iter().find(|(_, mount)| mount.session == session) {
             return Ok(Done::Joined(*id));
@@ -425,7 +429,9 @@ impl Store {
 
     fn remove(&mut self, id: MountId) {
         if let Some(mount) = self.head.mounts.remove(&id) {
-            self.head.removed.iter_mut().for_each(|removed| removed.add(id, mount.last_record));
+            if let Some(removed) = &mut self.head.removed {
+                removed.add(id, mount.last_record);
+            }
             self.free_unused(mount.open);
         }
     }

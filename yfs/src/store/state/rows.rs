@@ -78,7 +78,9 @@ impl Rows {
 
     /// See [`Base::verify`].
     pub(crate) fn verify(&self, from: &[u8], to: &[u8]) {
-        self.base.iter().for_each(|base| base.verify(from, to));
+        if let Some(base) = &self.base {
+            base.verify(from, to);
+        }
     }
 
     /// Sets or removes a row.

@@ -19,7 +19,9 @@ fn rows(store: &Store) -> Vec<Row> {
 
 fn problems(store: &Store) -> Vec<String> {
     let mut checker = Checker::default();
-    rows(store).iter().for_each(|(key, value)| checker.add(key, value));
+    for (key, value) in &rows(store) {
+        checker.add(key, value);
+    }
     checker.finish()
 }
 
@@ -104,7 +106,9 @@ fn run(seed: u64, apply: fn(&mut Store, u64, &[u8]) -> Vec<u8>) -> Result<(), St
 
 #[test]
 fn y10_answers_hashes_and_state_do_not_depend_on_checkpoints_and_crashes() {
-    (0..short_or_long(40, 2000)).for_each(|seed| run(seed, Store::apply).expect("the members agree"));
+    for seed in 0..short_or_long(40, 2000) {
+        run(seed, Store::apply).expect("the members agree");
+    }
 }
 
 #[test]

@@ -196,13 +196,17 @@ impl World {
     fn send_some(&mut self, host: usize) -> Option<(usize, Result<Done, Denial>)> {
         let count = 1 + self.below(6);
         let state = &self.hosts[host];
-        let mount = state.mount.filter(|_| !state.log.is_empty())?;
+        let mount = state.mount?;
+        if state.log.is_empty() {
+            return None;
+        }
         let number = state.written + 1;
         let records: Vec<Record> = state.log.iter().take(count).map(|(record, _)| record.clone()).collect();
         let count = records.len();
-        let command = match state.is_replaying {
-            true => Command::Replay { mount, number, records },
-            false => Command::Commit { mount, number, records },
+        let command = if state.is_replaying {
+            Command::Replay { mount, number, records }
+        } else {
+            Command::Commit { mount, number, records }
         };
         self.network.push(command.clone());
         Some((count, self.script.run(&command)))
@@ -267,7 +271,9 @@ impl World {
 
     /// Checks the files at the end. Returns the number of replayed records.
     fn check(mut self) -> Result<usize, String> {
-        (0..MOUNTS).for_each(|host| self.flush(host));
+        for host in 0..MOUNTS {
+            self.flush(host);
+        }
         let files = self.history.keys().copied().collect::<Vec<_>>();
         let present: BTreeMap<Ino, Vec<Line>> = files
             .into_iter()
@@ -297,7 +303,9 @@ impl World {
 
 fn run(seed: u64, bug: Option<Bug>) -> Result<usize, String> {
     let mut world = World::new(seed, bug);
-    (0..STEPS).for_each(|_| world.step());
+    for _ in 0..STEPS {
+        world.step();
+    }
     world.check().map_err(|problem| format!("seed {seed}: {problem}"))
 }
 

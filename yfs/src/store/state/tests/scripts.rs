@@ -211,7 +211,9 @@ fn a_snapshot_in_parts_shows_the_state_at_its_begin() {
 fn a_window_with_the_most_patches_can_be_read() {
     let (mut script, mount) = with_file();
     let mut patches = Patches::default();
-    (0..BLOCK_BYTES).step_by(2).for_each(|offset| patches.add(offset, &[1]));
+    for offset in (0..BLOCK_BYTES).step_by(2) {
+        patches.add(offset, &[1]);
+    }
     assert!(keys::encode(&patches).len() <= patches.size_bytes());
     for index in 0..BLOCKS_MAX {
         let patched = Patched { extent: ExtentId { mount, number: 1 }, index, patches: patches.clone() };
@@ -235,14 +237,15 @@ proptest! {
             let length = if clears { length } else { length.min(BLOCK_BYTES - offset) };
             let fill = if clears { 0 } else { u8::try_from(number).expect("few edits") };
             expected[start..start + length].fill(fill);
-            let change = match clears {
-                true => Change::Clear { ino: FILE, from: start as u64, to: (start + length) as u64 },
-                false => Change::Write {
+            let change = if clears {
+                Change::Clear { ino: FILE, from: start as u64, to: (start + length) as u64 }
+            } else {
+                Change::Write {
                     ino: FILE,
                     block: u32::try_from(block).expect("few blocks"),
                     offset: u32::try_from(offset).expect("small"),
                     bytes: vec![fill; length].into(),
-                },
+                }
             };
             prop_assert!(script.commit(mount, number, vec![record(&[(FILE, 5)], vec![change])]).is_ok());
         }
