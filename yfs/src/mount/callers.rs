@@ -18,7 +18,7 @@ use crate::model::limits::OPERATION_TIMEOUT;
 /// The caller id for a request that must continue even if its process exits.
 pub(super) const KERNEL: u32 = 0;
 /// Interval between checks of a process.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Linux's `PF_EXITING`: the process is closing its files before it exits.
 const EXITING: u64 = 4;
 /// The signals that do not terminate a process by default.
@@ -42,7 +42,7 @@ impl Mount {
             return std::future::pending().await;
         }
         loop {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             // These reads block while the process is in `execve`.
             let found = spawn_blocking(move || look_at(thread)).await.ok().flatten();
             match found.as_ref().map(|(name, is_ending)| (name.as_str(), is_ending)) {

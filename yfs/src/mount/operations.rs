@@ -24,7 +24,7 @@ const QUEUED_WITHIN: Duration = Duration::from_millis(200);
 /// Timeout for such a request while the outage lasts.
 const QUEUED_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a waiting operation checks whether the mount is stopping.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum grace period while a slow link is making progress. At 256 kbit/s, this is enough to send a full log to three
 /// members.
 const SLOW_LINK_GRACE: Duration = Duration::from_secs(3600);
@@ -92,7 +92,7 @@ impl Mount {
                      'yfs status' and 'lockctl status'"
                 );
             };
-            sleep(left.min(LOOK)).await;
+            sleep(left.min(POLL_INTERVAL)).await;
         }
     }
 
@@ -207,7 +207,7 @@ impl Mount {
                     result => return result,
                 },
                 None if self.ends_waits() => return Ok(()),
-                None => drop(timeout(LOOK, self.session()).await),
+                None => drop(timeout(POLL_INTERVAL, self.session()).await),
             }
         }
     }

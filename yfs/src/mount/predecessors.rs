@@ -30,7 +30,7 @@ use crate::model::ranges::Kind;
 /// The directory that holds all lock lists. Their names have the form `MOUNT_POINT-DEVICE-RANDOM`, in hexadecimal.
 const LISTS: &str = "/run/yfs-mounts";
 /// Interval between checks of the predecessors and their holders.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// An inode number that no file has. It marks free slots in a list, and the handles that represent inherited locks.
 const NO_FILE: Ino = Ino(0);
 
@@ -141,7 +141,7 @@ impl Mount {
     /// which it can be for a long time after a lazy unmount.
     fn watch(&self, predecessor: &Predecessor, mut inherited: Option<Vec<Inherited>>) {
         while !inherited.as_ref().is_some_and(Vec::is_empty) {
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
             match &mut inherited {
                 None => inherited = predecessor.locks_if_dead().map(|locks| self.inherit(predecessor, locks)),
                 Some(all) => all.retain_mut(|inherited| self.keep_if_held(predecessor, inherited)),

@@ -35,7 +35,7 @@ const WRITTEN_MAX_BYTES: usize = 768 << 10;
 /// Number of windows to tidy concurrently, since each waits for the store and the bucket.
 const AT_ONCE: usize = 8;
 /// How long to sleep when no file is due.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The windows that may waste space, by file.
 #[derive(Debug, Default)]
@@ -141,7 +141,7 @@ impl Session {
                     last = ino;
                     sleep(began.elapsed().min(QUIET)).await;
                 }
-                None => sleep(LOOK).await,
+                None => sleep(POLL_INTERVAL).await,
             }
         }
     }

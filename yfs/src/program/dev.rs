@@ -18,7 +18,7 @@ use crate::model::change::BucketAddress;
 /// How long to wait for all mounts to become usable.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Interval between checks of the mounts.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Log sizes in MiB. A member writes its whole log when it first starts.
 const LOCKS_LOG_MIB: u64 = 16;
 const STORE_LOG_MIB: u64 = 40;
@@ -178,7 +178,7 @@ impl Dev {
                 let waited = wire::readable(START_TIMEOUT);
                 return Err(format!("the file system was not mounted within {waited}; {}", processes.advice_on_logs()));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -23,7 +23,7 @@ use crate::plural::counted;
 /// Maximum number of files to list when refusing a change.
 const NAMED_MAX: usize = 10;
 /// Interval between checks of the members.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between progress messages while waiting.
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 /// Time after which every running mount has learned a new member list. An unresponsive member delays their queries.
@@ -191,7 +191,7 @@ async fn wait_for_others(copies: &Copies, store: &StoreClient, removed: u64) -> 
                 ));
                 said_at = Instant::now();
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
     Ok(())

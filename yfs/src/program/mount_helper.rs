@@ -50,7 +50,7 @@ const TAIL_BYTES: u64 = 64 << 10;
 /// Exit status for a failed mount or unmount.
 pub(super) const EXIT_FAILED: u8 = 32;
 /// Interval between checks of the mount.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What mount(8) asks for.
 #[derive(Debug)]
@@ -118,7 +118,7 @@ fn mount(arguments: &[String]) -> Result<(), String> {
             let line = text.lines().last().unwrap_or("the mount process exited without logging an error");
             return Err(format!("{} ({status})", line.strip_prefix("yfs: ").unwrap_or(line)));
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     }
 
     if let Err(line) = umount_helper::register(&source, &dir) {

@@ -20,7 +20,7 @@ use crate::client::reader::Reader;
 use crate::model::service::Marker;
 
 /// Interval between checks of what the replica needs.
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Delay before retrying if no member could be copied from.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -55,7 +55,7 @@ impl CatchUp {
 
     pub(super) async fn run(self: Arc<Self>) {
         loop {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             let Some(marker) = self.files.wanted() else { continue };
             let mut is_copied = false;
             for source in self.sources() {
@@ -142,7 +142,7 @@ impl CatchUp {
         let copied = copy.marker;
         self.files.set_copy(Some(copy));
         loop {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
             let is_late = advanced_at.elapsed() > READER_IDLE_MAX / 2;
             let Some(wanted) = self.files.wanted() else { return Ok(true) };
             if is_late {

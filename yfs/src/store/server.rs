@@ -48,7 +48,7 @@ const WAIT_MAX: Duration = Duration::from_millis(1500);
 /// How long a new store waits for a member that is not connected, before starting without a database.
 const CONNECT_MAX: Duration = Duration::from_secs(20);
 /// Polling interval for these waits.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Starts a store member.
 pub(crate) async fn start(
@@ -175,7 +175,7 @@ impl StoreService for Service {
         // Changes accumulate in memory until the next checkpoint, so throttle the mounts if a checkpoint is slow.
         let began = Instant::now();
         while self.files.writing_for() > CHECKPOINT_SLOW && began.elapsed() < WAIT_MAX {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         let commands = commands.into_iter().map(Vec::from).collect();
         self.handle.submit_all(commands).await.into_iter().map(done).collect()
@@ -412,7 +412,7 @@ impl Service {
                     "member {member} is not connected, or runs an older version of yfs; start or upgrade it"
                 )));
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         for command in [Command::Upgrade { id: rand::random() }, Command::UsePatches, Command::UseReplays] {
             submit(&self.handle, &command).await?;

@@ -27,7 +27,7 @@ use crate::model::change::{BucketUse, ExtentId, MountId};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Interval between checks of the member's role. A new primary writes its note immediately.
-const LOOK: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Delay after a failure.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// Maximum interval between listings.
@@ -75,7 +75,7 @@ pub(super) async fn run(handle: Handle, deletions: Deletions, credentials: Optio
         let began = Instant::now();
         let was_leading = is_leading(&handle);
         while began.elapsed() < INTERVAL && is_leading(&handle) == was_leading {
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         if let Err(line) = sweeper.sweep(&handle, credentials.as_ref()).await {
             tracing::warn!("postponing the cleanup of unused data: {line}");
