@@ -142,7 +142,7 @@ pub(crate) struct Mount {
 struct Opened {
     session: Arc<Session>,
     /// An exclusive lock, without which the lock service would not let this session be recovered if it died.
-    sign: LockGuard,
+    recovery_lock: LockGuard,
     /// Notified when the lock service ends the session.
     lost: Arc<Notify>,
 }
@@ -262,9 +262,9 @@ impl Mount {
     /// Runs a session's background tasks until it ends, and then repeats with a new session. Never returns.
     async fn keep(self: Arc<Self>, mut opened: Opened) {
         loop {
-            let Opened { session, sign, lost } = opened;
+            let Opened { session, recovery_lock, lost } = opened;
             let reason = tokio::select! {
-                never = self.refresh(&session, sign) => match never {},
+                never = self.refresh(&session, recovery_lock) => match never {},
                 never = self.serve(&session).boxed() => match never {},
                 never = self.expire_uses() => match never {},
                 never = isolation::show_waits(&session, &self.settings, &self.other_links).boxed() => match never {},
@@ -338,15 +338,16 @@ impl Mount {
         session.keep_tidy().await
     }
 
-    /// Periodically updates the free and used space, and keeps the [`Opened::sign`] lock held.
-    async fn refresh(&self, session: &Session, sign: LockGuard) -> ! {
-        let name = sign.name().clone();
-        let mut sign = Some(sign);
+    /// Periodically updates the free and used space, and keeps [`Opened::recovery_lock`] held.
+    async fn refresh(&self, session: &Session, recovery_lock: LockGuard) -> ! {
+        let name = recovery_lock.name().clone();
+        let mut recovery_lock = Some(recovery_lock);
         loop {
             sleep(REFRESH_INTERVAL).await;
-            sign = sign.filter(LockGuard::is_valid);
-            if sign.is_none() {
-                sign = session.locks.acquire_timeout(name.as_str(), Mode::Exclusive, OPERATION_TIMEOUT).await.ok();
+            recovery_lock = recovery_lock.filter(LockGuard::is_valid);
+            if recovery_lock.is_none() {
+                recovery_lock =
+                    session.locks.acquire_timeout(name.as_str(), Mode::Exclusive, OPERATION_TIMEOUT).await.ok();
             }
             let found = self.copies.refresh().await.unwrap_or_default();
             self.store.set_members(self.copies.members());
@@ -392,9 +393,9 @@ impl Mount {
         let notify = Arc::clone(&lost);
         client.on_lost(move || notify.notify_one());
         let session = client.session().0;
-        // Other mounts only recover a dead session if it holds an exclusive lock, which `sign` ensures. Acquire it
-        // before joining, or a crash could leave the mount in the store forever.
-        let sign =
+        // Other mounts only recover a dead session if it holds an exclusive lock, which `recovery_lock` ensures.
+        // Acquire it before joining, or a crash could leave the mount in the store forever.
+        let recovery_lock =
             client.acquire_timeout(format!("{prefix}/session-{session}"), Mode::Exclusive, OPERATION_TIMEOUT).await?;
 
         let join = Join { locks: lock_cluster, session, place: place.clone(), time: Time::now() };
@@ -421,7 +422,7 @@ impl Mount {
 
         let session = Arc::new(Session::new(self, client, mount, prefix, lock_cluster));
         set_hooks(&session);
-        Ok(Opened { session, sign, lost })
+        Ok(Opened { session, recovery_lock, lost })
     }
 
     /// Returns the settings for a lock client that recovers other mounts' dead sessions, by removing each dead mount
