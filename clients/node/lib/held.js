@@ -13,7 +13,7 @@ const { keepAlive, wait } = require('./waiting.js');
 /** @import { Client, Confirmation, Grant, Loss, Period } from './native.js' */
 
 /** The values of `native.Confirmation`. */
-const [BY_PROGRAM, BEFORE_STEP, AT_END] = /** @type {const} */ ([0, 1, 2]);
+const [BY_APPLICATION, BEFORE_STEP, AT_END] = /** @type {const} */ ([0, 1, 2]);
 /** A global symbol, because sql.js may come from a separate copy of this package. */
 const CHECK_STEP = Symbol.for('plumeria.checkStep');
 const REPORTER = Symbol.for('plumeria.reporter');
@@ -174,7 +174,7 @@ class Held {
   confirm(options = {}) {
     const confirmed = (async () => {
       checkOptions(options, { signal: RULES.signal });
-      await this.#confirm(BY_PROGRAM, options.signal);
+      await this.#confirm(BY_APPLICATION, options.signal);
     })();
     return this.#hasGrace ? mustBeAwaited(confirmed, 'confirm()') : confirmed;
   }

@@ -52,7 +52,7 @@ async function transact(db, options, steps) {
 
   /** @param {import('./sql-orms.js').Adapter} adapter */
   const use = (adapter, isInTest = false) =>
-    transactWith(adapter, gate, options, steps, { isOfProgram: adapter === db, isInTest });
+    transactWith(adapter, gate, options, steps, { isCustom: adapter === db, isInTest });
   const isAdapter = ['postgresql', 'mysql', 'sqlite'].includes(db?.dialect) && db.run;
   if (isAdapter) return await use(db);
   const orm = !isDeclared && adapterOfOrm(db, gate);
@@ -91,15 +91,15 @@ function isDeclaredByTest(source) {
  * @param {Gate} gate
  * @param {FenceOptions} options
  * @param {(session: Session) => Steps} steps
- * @param {{ isOfProgram: boolean, isInTest: boolean }} kind `isOfProgram` is true for an application's adapter.
+ * @param {{ isCustom: boolean, isInTest: boolean }} kind `isCustom` is true for an application's adapter.
  */
-async function transactWith(adapter, gate, options, steps, { isOfProgram, isInTest }) {
+async function transactWith(adapter, gate, options, steps, { isCustom, isInTest }) {
   // Only this package's adapters can transform the callback's result.
-  const { resultOf = (/** @type {unknown} */ returned) => returned } = isOfProgram ? {} : adapter;
+  const { resultOf = (/** @type {unknown} */ returned) => returned } = isCustom ? {} : adapter;
   /** @type {(tx: unknown) => Session} */
   const sessionOf = (tx) => ({
     dialect: adapter.dialect,
-    adapter: isOfProgram ? adapter : undefined,
+    adapter: isCustom ? adapter : undefined,
     isInTest,
     run: (statement, values = []) => adapter.run(tx, statement, values),
     call: (work) => gate.runCallback(() => resultOf(work(tx))),

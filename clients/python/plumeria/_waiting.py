@@ -24,7 +24,7 @@ Sleep = Callable[[int, float], object]
 _POLL_MAX_S = 86_400.0
 # The same, for application threads. An exception injected by another thread, such as
 # Dramatiq's time limit, is only raised when the call returns.
-_PROGRAM_POLL_MAX_S = 0.5
+_APPLICATION_POLL_MAX_S = 0.5
 # gevent's event type for a readable descriptor.
 _GEVENT_READ = 1
 
@@ -48,7 +48,7 @@ def wait_at_most[T](
 ) -> tuple[T] | None:
     """Returns `(result,)`, or `None` after `timeout` seconds."""
     deadline = None if timeout is None else time.monotonic() + timeout
-    longest = _POLL_MAX_S if sleep else _PROGRAM_POLL_MAX_S
+    longest = _POLL_MAX_S if sleep else _APPLICATION_POLL_MAX_S
     # No doorbell outlives its wait, so applications can close all descriptors later.
     doorbell = Doorbell()
     try:

@@ -252,7 +252,7 @@ impl Mount {
         }
 
         // An operation that was waiting for a lock may have made a change after the flush.
-        let has_lost_changes = flushed.is_err() || session.log.has_changes_of_programs();
+        let has_lost_changes = flushed.is_err() || session.log.has_application_changes();
         if has_lost_changes {
             return Err("the mount lost its session before they were saved".to_owned());
         }

@@ -32,7 +32,7 @@ const READ_PAUSE: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Urgency {
     /// Retry, because an application is waiting.
-    Program,
+    Foreground,
     /// Fail, because no application needs all of the blocks, or because the file is not held and the extent may be
     /// gone.
     Background,
@@ -70,7 +70,7 @@ impl Session {
         // Another operation can drop the cached blocks during a load, so repeat until none are missing.
         while let Some(LoadPlan { start, end, ahead }) = plan_load(held, first, last, reads_ahead) {
             let has_extra_blocks = end > last + 1;
-            let urgency = if has_extra_blocks { Urgency::Background } else { Urgency::Program };
+            let urgency = if has_extra_blocks { Urgency::Background } else { Urgency::Foreground };
             let (needed, later) = part_starts(start, last, end);
 
             let began = Instant::now();

@@ -296,8 +296,8 @@ impl Log {
     }
 
     /// Like [`Log::has_changes`], but ignores records that only move data.
-    pub(super) fn has_changes_of_programs(&self) -> bool {
-        self.state.lock().pending.has_changes_of_programs()
+    pub(super) fn has_application_changes(&self) -> bool {
+        self.state.lock().pending.has_application_changes()
     }
 
     /// Returns the file lock records that the store may be missing, and the inode whose use by another mount ended the

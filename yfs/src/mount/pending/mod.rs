@@ -103,7 +103,7 @@ impl Pending {
     }
 
     /// Whether any record changes data, names or attributes. Notes and data moves do not count.
-    pub(super) fn has_changes_of_programs(&self) -> bool {
+    pub(super) fn has_application_changes(&self) -> bool {
         self.entries.iter().any(|entry| entry.update().is_some())
     }
 

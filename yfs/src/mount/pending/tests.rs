@@ -136,17 +136,17 @@ fn a_change_between_unfinished_moves_counts_until_it_is_confirmed() {
     let file = Ino(3);
     refer(&mut pending, file, start_of(9), None);
     pending.append(record(&[], vec![Change::Close(file)]), NewExtents::default());
-    assert!(!pending.has_changes_of_programs());
+    assert!(!pending.has_application_changes());
 
     resize(&mut pending, Ino(4), 1);
     refer(&mut pending, file, start_of(9), None);
-    assert!(pending.has_changes_of_programs());
+    assert!(pending.has_application_changes());
 
     pending.on_stored(ExtentId { mount: MountId(1), number: 1 }, &[5]);
     assert_eq!(send(&mut pending).1.len(), 3);
-    assert!(pending.has_changes_of_programs());
+    assert!(pending.has_application_changes());
 
     pending.on_confirmed(3);
     assert!(!pending.is_empty());
-    assert!(!pending.has_changes_of_programs());
+    assert!(!pending.has_application_changes());
 }
