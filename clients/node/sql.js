@@ -135,13 +135,13 @@ function* setTag({ dialect, run }) {
  * Runs the callback, then checks that the tagged transaction is still open. Returns the result and the check's rows.
  * @param {Session} session
  * @param {unknown} tag
- * @param {() => unknown} block
+ * @param {() => unknown} callback
  * @param {string} check
  * @returns {Steps}
  */
-function* checked({ dialect, run }, tag, block, check) {
+function* checked({ dialect, run }, tag, callback, check) {
   try {
-    const result = yield block();
+    const result = yield callback();
     const rows = yield run(check);
     if (dialect === 'postgresql' && rows[0].mark !== tag) throw unsafe('ended');
     return { result, rows };

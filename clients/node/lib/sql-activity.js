@@ -17,7 +17,7 @@ const [WARNING_INTERVAL_MS, WARNED_MAX] = [60_000, 1000];
 /** Properties of `Held`, which may come from a separate copy of this package. */
 const [REPORTER, ALLOWED] = [Symbol.for('plumeria.reporter'), Symbol.for('plumeria.allowed')];
 
-let blocks = 0;
+let transactions = 0;
 /** @type {Map<string, number>} */
 const nextWarnings = new Map();
 
@@ -31,7 +31,7 @@ const nextWarnings = new Map();
 function* examined({ dialect, run, isInTest }, locks, checked) {
   const [held] = locks;
   const reporter = Reflect.get(held, REPORTER);
-  if (locks.some(mayUseNoTable) || !selectsNextBlock(dialect, isInTest, reporter?.isStrict)) {
+  if (locks.some(mayUseNoTable) || !shouldExamineNext(dialect, isInTest, reporter?.isStrict)) {
     return (yield* checked(SQL[dialect].check)).result;
   }
 
@@ -54,13 +54,13 @@ function* examined({ dialect, run, isInTest }, locks, checked) {
  * @param {boolean | undefined} isInTest
  * @param {boolean | undefined} isStrict
  */
-function selectsNextBlock(dialect, isInTest, isStrict) {
-  blocks++;
+function shouldExamineNext(dialect, isInTest, isStrict) {
+  transactions++;
   // In SQLite, no other connection can write during the transaction.
   if (dialect === 'sqlite') return false;
   // PostgreSQL counts each table only once, and the test may already have used it.
   if (isInTest && dialect === 'postgresql') return false;
-  return isStrict || blocks <= FIRST || blocks % INTERVAL === 0;
+  return isStrict || transactions <= FIRST || transactions % INTERVAL === 0;
 }
 
 /** @param {object} held */

@@ -11,10 +11,12 @@ from plumeria._waiting import wait, wait_async
 if TYPE_CHECKING:
     from plumeria._native import Operation
 
-_blocks: ContextVar[tuple[FencedBlock, ...]] = ContextVar("fenced_blocks", default=())
+_enclosing: ContextVar[tuple[FencedTransaction, ...]] = ContextVar(
+    "fenced_transactions", default=()
+)
 
 
-class FencedBlock:
+class FencedTransaction:
     """Marks the calling code, and the tasks that it starts, until `close`.
 
     A `with` block can exit in a different context from the one it was entered in, so
@@ -24,7 +26,7 @@ class FencedBlock:
     def __init__(self, connection: object) -> None:
         self.is_open = True
         self.connection = connection
-        _blocks.set((*[block for block in _blocks.get() if block.is_open], self))
+        _enclosing.set((*[it for it in _enclosing.get() if it.is_open], self))
 
     def close(self) -> None:
         self.is_open = False
@@ -33,11 +35,11 @@ class FencedBlock:
 
 def is_in_transaction() -> bool:
     """Called by the native module before it starts waiting for a confirmation."""
-    return any(block.is_open for block in _blocks.get())
+    return any(it.is_open for it in _enclosing.get())
 
 
 def is_in_transaction_of(connection: object) -> bool:
-    return any(it.is_open and it.connection is connection for it in _blocks.get())
+    return any(it.is_open and it.connection is connection for it in _enclosing.get())
 
 
 def confirmed(waiting: Operation[object] | None) -> None:

@@ -22,7 +22,7 @@ from plumeria import _sql_activity as activity
 from plumeria import _sql_fence as steps
 from plumeria._native import Held, Revocation
 from plumeria._outages import (
-    FencedBlock,
+    FencedTransaction,
     confirmed,
     confirmed_async,
     is_in_transaction_of,
@@ -140,11 +140,11 @@ class fenced:
             except Exception as error:
                 if not _begins_again(error, conflicts):
                     raise
-        self._fenced_block = FencedBlock(self._connection)
+        self._fenced_transaction = FencedTransaction(self._connection)
         return handle
 
     def __exit__(self, *error: Any) -> None:
-        self._fenced_block.close()
+        self._fenced_transaction.close()
         self._block.__exit__(*error)
 
     async def __aenter__(self) -> Any:
@@ -160,11 +160,11 @@ class fenced:
             except Exception as error:
                 if not _begins_again(error, conflicts):
                     raise
-        self._fenced_block = FencedBlock(self._connection)
+        self._fenced_transaction = FencedTransaction(self._connection)
         return handle
 
     async def __aexit__(self, *error: Any) -> None:
-        self._fenced_block.close()
+        self._fenced_transaction.close()
         await self._async_block.__aexit__(*error)
 
     def __del__(self) -> None:
