@@ -312,7 +312,7 @@ function judge(presentation, row) {
   }
   const greatest = BigInt(presentation.written ? row.seen : row.written);
   if (greatest > presentation.token && !Reflect.get(presentation.held, PASSES_EACH_FENCE)) {
-    refuse(presentation, greatest);
+    rejectToken(presentation, greatest);
   }
 }
 
@@ -320,7 +320,7 @@ function judge(presentation, row) {
  * @param {Presentation} presentation
  * @param {bigint} greatest
  */
-function refuse(presentation, greatest) {
+function rejectToken(presentation, greatest) {
   // If the lock is valid now, it was also valid when the fence rejected it. The application sees the result of this
   // check, so a suspended lock is then reported as lost.
   if ('check' in presentation.held) presentation.held.check();

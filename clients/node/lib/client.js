@@ -197,7 +197,7 @@ class Client {
     // This throws for conflicting options, which a cached lock would otherwise accept.
     timeoutOf(options);
     signal?.throwIfAborted();
-    this.#hook?.refuseInside();
+    this.#hook?.rejectIfInside();
 
     const client = this.#client;
     const isShared = mode === 'shared';
@@ -238,7 +238,7 @@ class Client {
     const isGuard = rest.length < 2 && typeof first !== 'function';
     const [options, callback] = isGuard ? [first] : optionsAndCallback(/** @type {Work<T>} */ (rest));
     checkOptions(options, WAIT);
-    this.#hook?.refuseInside();
+    this.#hook?.rejectIfInside();
     const client = this.#client;
     const name = typed(() => client.nameIn(ticket));
     /** @type {native.Purpose} */
@@ -255,7 +255,7 @@ class Client {
   /** @param {string} ticket */
   async cancelTicket(ticket) {
     checkTicket(ticket);
-    this.#hook?.refuseInside();
+    this.#hook?.rejectIfInside();
     return await wait(() => this.#client.cancelTicket(ticket));
   }
 
@@ -277,7 +277,7 @@ class Client {
     const [options, callback] = optionsAndCallback(rest);
     check('the names', names, texts);
     checkOptions(options, SET);
-    this.#hook?.refuseInside();
+    this.#hook?.rejectIfInside();
     const { shared = [], cache, maxHold, outageGrace, signal } = options;
     /** @type {(list: readonly string[], isShared: boolean) => [string, boolean][]} */
     const pairs = (list, isShared) => list.map((name) => [name, isShared]);
@@ -316,7 +316,7 @@ class Client {
     const { retry = false, maxHold, outageGrace } = options;
     const schedule = scheduleOf(options);
     checkWork('the job', job, options);
-    this.#hook?.refuseInside();
+    this.#hook?.rejectIfInside();
     const purpose = this.#client.hasStaleSection(name) ? await this.#purposeBeside([name]) : SECTION;
     const turn = await waiting(this.#client, name, 'run', () => wait(() => this.#client.runOnce(name, schedule, retry, maxHold, outageGrace, purpose)));
     if (turn.status !== 'ran') return { status: turn.status, by: turn.by };
@@ -375,7 +375,7 @@ class Client {
   }
 
   async close() {
-    this.#hook?.refuseInside();
+    this.#hook?.rejectIfInside();
     try {
       await Promise.all([this.#callbacks.close(), wait(() => this.#client.close())]);
     } catch (error) {

@@ -30,7 +30,7 @@ class Hook {
   /**
    * Throws if called from the running hook, which could otherwise wait for a lock that is itself waiting for the hook.
    */
-  refuseInside() {
+  rejectIfInside() {
     if (this.#running && this.#context.getStore() === this.#running) {
       throw new InvalidArgumentError(
         'a revoke hook must not acquire locks with its own client or close it, because that can deadlock',

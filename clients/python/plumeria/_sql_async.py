@@ -20,7 +20,7 @@ from plumeria._sql_drivers import (
     packages_of,
     positional,
     psycopg_cursor,
-    refuse_pipeline,
+    reject_pipeline,
 )
 from plumeria._sql_fence import (
     ENCLOSED,
@@ -99,7 +99,7 @@ class _Psycopg(AsyncDatabase):
     @contextlib.asynccontextmanager
     async def transaction(self) -> AsyncIterator[None]:
         db = self.connection
-        refuse_pipeline(db)
+        reject_pipeline(db)
         if db.info.transaction_status in OPEN_IN_LIBPQ:
             raise UnsafeTransaction(ENCLOSED + END_IT_FIRST)
         had_autocommit = db.autocommit

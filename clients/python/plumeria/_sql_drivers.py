@@ -96,12 +96,12 @@ class Database:
             return self.perform(steps.is_open_in_mysql())
         if self.dialect == "sqlite":
             return bool(self.driver_connection().in_transaction)
-        refuse_pipeline(self.driver_connection())
+        reject_pipeline(self.driver_connection())
         return self.driver_connection().info.transaction_status in OPEN_IN_LIBPQ
 
     def present(self, presentations: list[steps.Presentation]) -> Passage:
         """Records the tokens in the fence's table. Raises if the fence rejects one."""
-        refuse_pipeline(self.driver_connection())
+        reject_pipeline(self.driver_connection())
         return self.perform(steps.present(self.dialect, presentations))
 
     def transaction(self) -> contextlib.AbstractContextManager[None]:
@@ -263,7 +263,7 @@ def positional(
     return text, tuple(values[key] for key in _PARAMETER.findall(statement))
 
 
-def refuse_pipeline(connection: object) -> None:
+def reject_pipeline(connection: object) -> None:
     """Pipeline mode delays results, and looks like a transaction even in autocommit."""
     if getattr(getattr(connection, "pgconn", None), "pipeline_status", 0):
         raise UnsafeTransaction(
