@@ -4,23 +4,23 @@ use std::sync::Arc;
 
 use rsm::{MemberId, Message, Output, Payload, Record, Send, Slot, SlotState, View};
 
-/// Number of copies of each message in a flood. It exceeds what the simulator allows for one input.
+/// Number of copies of each message in a flood. This is more than the simulator allows for a single input.
 const FLOOD_COPIES: usize = 2_000;
 
-/// A bug of a replica that shows in its output. The rules are those in the documentation of [`rsm`].
+/// A replica bug that is visible in its output. The rule numbers refer to the documentation of [`rsm`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OutputBug {
     /// S11: an acceptor answers before its promise or vote is durable.
     VotesBeforeDurable,
-    /// S11: the record of a vote drops the promise.
+    /// S11: the stored record of a vote omits the promise.
     ForgetsPromise,
-    /// S1: a member tells each other member that the decided view makes it the primary.
+    /// S1: a member tells every other member that it is the primary of the decided view.
     AnnouncesOtherView,
     /// S12: each view after the first is stored with two additional learners.
     AddsTwoMembers,
     /// S8: the entries that a primary sends differ from those that it stores.
     AltersEntries,
-    /// S8: a member starts to serve whenever it stores a promise, a vote or a view.
+    /// S8: a member becomes the active primary whenever it stores a promise, a vote or a view.
     ClaimsToServe,
     /// S6: a new store never asks to join.
     NeverJoins,

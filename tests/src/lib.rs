@@ -1,4 +1,4 @@
-//! Tests that need more than one crate: simulator, lab, fault campaign and model checks.
+//! Tests that span several crates: the simulator, the lab, the fault campaign and the model checks.
 
 pub mod broken_output;
 pub mod campaign;
@@ -9,7 +9,7 @@ pub mod program;
 pub mod simulator;
 pub mod watch_load;
 
-/// Compiles the example of the page about recovery groups.
+/// Compiles the example on the recovery groups page.
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/guides/recovery-groups.md")]
 struct RecoveryGroups;

@@ -1,4 +1,4 @@
-//! Common parts of this package's programs.
+//! Code shared by this package's binaries.
 
 use std::fmt::Display;
 use std::io::Write;
@@ -8,30 +8,30 @@ use std::process::{Command, ExitCode};
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 
-/// File name of the lock server with break points.
+/// File name of the lock server with breakpoints.
 pub const SERVER: &str = "lock-server-under-test";
 
-/// A program of this package beside the running one.
+/// Finds one of this package's binaries next to the running one.
 ///
 /// # Errors
-/// The program does not exist. The message says how to build it.
+/// Fails if the binary does not exist, with a message that says how to build it.
 pub fn beside(name: &str) -> Result<PathBuf, String> {
     let own = std::env::current_exe().map_err(|error| format!("this program does not know where it is: {error}"))?;
     existing(own.with_file_name(name))
 }
 
-/// The lock server that the caller chose, or the one beside the running program.
+/// The lock server that the caller chose, or else the one next to the running binary.
 ///
 /// # Errors
-/// The server does not exist. The message says how to build it.
+/// Fails if the server does not exist, with a message that says how to build it.
 pub fn server(chosen: Option<&Path>) -> Result<PathBuf, String> {
     chosen.map_or_else(|| beside(SERVER), |chosen| existing(chosen.to_path_buf()))
 }
 
-/// The path of a program of this package.
+/// Checks the path of one of this package's binaries, and returns it.
 ///
 /// # Errors
-/// The program does not exist. The message says how to build it.
+/// Fails if the binary does not exist, with a message that says how to build it.
 pub fn existing(path: PathBuf) -> Result<PathBuf, String> {
     if path.exists() {
         Ok(path)
@@ -43,15 +43,15 @@ pub fn existing(path: PathBuf) -> Result<PathBuf, String> {
 /// A single-threaded runtime.
 ///
 /// # Errors
-/// The system refused it.
+/// Fails if the runtime cannot be created.
 pub fn runtime() -> Result<Runtime, String> {
     Builder::new_current_thread().enable_all().build().map_err(|error| format!("the runtime cannot start: {error}"))
 }
 
-/// Runs `work`. On SIGINT or SIGTERM, drops it and exits, so that its clusters remove their directories first.
+/// Runs `work`. On SIGINT or SIGTERM, drops it before exiting, so that its clusters remove their directories.
 ///
 /// # Errors
-/// The work failed, or the signals cannot be handled.
+/// Fails if the work fails, or if the signal handlers cannot be installed.
 pub async fn interruptible<E: From<std::io::Error>>(work: impl Future<Output = Result<(), E>>) -> Result<(), E> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
@@ -65,7 +65,7 @@ pub async fn interruptible<E: From<std::io::Error>>(work: impl Future<Output = R
     std::process::exit(128 + received.as_raw_value())
 }
 
-/// Prints an error of `program` and returns its exit status.
+/// Prints the error from `program`, if any, and returns its exit status.
 pub fn ended(program: &str, outcome: Result<(), impl Display>) -> ExitCode {
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
@@ -76,10 +76,10 @@ pub fn ended(program: &str, outcome: Result<(), impl Display>) -> ExitCode {
     }
 }
 
-/// Runs a program to its end for a test, and returns its standard output.
+/// Runs a command to completion for a test, and returns its standard output.
 ///
 /// # Panics
-/// The program did not start, or it failed.
+/// Panics if the command cannot be started or fails.
 pub fn expect_success(command: &mut Command) -> String {
     let _turn = crate::lab::Turn::wait();
     let output = command.output().expect("the program starts");

@@ -16,7 +16,7 @@ fn programs() -> Programs {
 fn expect_scenario(number: u32) {
     let scenario = SCENARIOS.iter().find(|scenario| scenario.number == number).expect("there is one of that number");
     let _turn = Turn::wait();
-    // In the short run, scenarios take turns with the variants.
+    // In the short run, each scenario uses just one variant, in rotation.
     let one = number as usize % scenario.ways.len();
     for way in short_or_long(&scenario.ways[one..=one], scenario.ways) {
         let verdict = scenario.run(&programs(), *way);
@@ -84,8 +84,7 @@ fn the_lock_tester_finds_nothing_in_a_healthy_cluster() {
 
 #[test]
 fn the_oracle_finds_two_clusters_that_grant_the_same_lock() {
-    // This is what a split of the service would look like: each half grants the lock without
-    // knowing the other.
+    // This is what a split brain would look like: each half grants the lock without knowing about the other.
     run_test(async {
         use lock_client::{LockClient, Mode};
         use plumeria_tests::lab::Oracle;

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::Path;
 
-/// The letter of the rules, the file with the list, and where the paths in that list start.
+/// The rules' prefix letter, the file that lists them, and the base directories for the paths in that list.
 const LISTS: [(char, &str, &[&str]); 2] =
     [('L', "crates/lock-protocol/src/lib.rs", &["."]), ('S', "rsm/src/lib.rs", &["rsm/src/core", "rsm/src", "."])];
 

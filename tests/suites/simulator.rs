@@ -1,4 +1,4 @@
-//! Runs fixed seeds of the simulator. `simulate --new-seeds` takes new ones.
+//! Runs the simulator with fixed seeds. `simulate --new-seeds` uses new ones.
 
 use std::sync::Mutex;
 
@@ -9,21 +9,19 @@ use test_size::short_or_long;
 
 /// Seeds that together reach every rare branch, found by a search over `BRANCH_RANGE`.
 const BRANCH_SEEDS: &str = include_str!("branch-seeds.txt");
-/// If a change of the simulator moved a branch to other seeds, the test searches it here.
+/// If a simulator change has moved a branch to other seeds, the test searches for it in this range.
 const BRANCH_RANGE: std::ops::RangeInclusive<u64> = 401..=1200;
-/// Short runs that together execute every op. If they miss one, the test tries further seeds.
+/// Short runs that together execute every op. If they miss one, the test tries more seeds.
 const OP_SEEDS: [u64; 6] = [11, 31, 44, 67, 81, 525];
-/// Largest share of runs whose history is too long to decide: one in this many.
+/// At most one in this many runs may have a history that is too long to decide.
 const UNDECIDED_ONE_IN: u64 = 100;
-/// Seeds for stores that do not survive everything. Rolling restarts rarely finish with such
-/// stores, but they do in some of these runs.
+/// Seeds for volatile stores. Rolling restarts rarely finish with such stores, but they do in some of these runs.
 const VOLATILE_SEEDS: std::ops::RangeInclusive<u64> = 1..=60;
 /// Seeds in which most media are damaged at once.
 const DAMAGED_SEEDS: std::ops::RangeInclusive<u64> = 1..=150;
-/// The same, but the first few of them reach the rare cases of a start from the index.
+/// Like the above, but the first few also reach the rare cases of starting from the index.
 const INDEX_SEEDS: std::ops::RangeInclusive<u64> = 41..=400;
-/// For each injected bug, the seed that caught it when the list was written. The search starts with
-/// it.
+/// For each injected bug, the seed that caught it when the list was written. The search starts there.
 const INJECTED_BUG_SEEDS: &str = include_str!("injected-bug-seeds.txt");
 
 fn expect_whole(seed: u64) -> Outcome {
@@ -78,7 +76,7 @@ fn a_fixed_set_of_seeds_violates_no_invariant_and_reaches_every_rare_branch() {
     assert!(undecided <= 1 + runs / UNDECIDED_ONE_IN, "{undecided} of {runs} histories were too long to judge");
 }
 
-/// Runs seeds of a range until all these branches are reached. The long run takes at least 12.
+/// Runs seeds from a range until all these branches have been reached. The long run uses at least 12 seeds.
 fn expect_branches(seeds: std::ops::RangeInclusive<u64>, options: &Options, names: &[&str]) {
     let first = *seeds.start();
     let mut counters = Counters::default();
@@ -156,7 +154,7 @@ fn members_that_start_from_the_index_survive_damage_and_full_logs() {
     expect_branches(INDEX_SEEDS, &options, &names);
 }
 
-/// The cluster recovers from the scenario through this branch.
+/// Expects the cluster to recover from the scenario through this branch.
 fn expect_scenario(scenario: Scenario, branch: &str) {
     let options = Options { scenario: Some(scenario), ..Options::default() };
     let counters = expect_whole_with(1, options).counters;
@@ -219,7 +217,7 @@ fn l41_to_l43_reservations_last_for_their_terms_and_get_their_borrowed_locks_bac
 #[test]
 fn c14_suspended_guards_are_valid_again_only_if_their_grants_have_never_ended() {
     let options = Options { workload: Some(Workload::Locks), ..Options::default() };
-    // Every third seed has outage graces.
+    // Every third seed has grace periods.
     let seeds = (143..).step_by(3).take(short_or_long(2, 30));
     let runs = seeds.map(|seed| expect_whole_with(seed, options.clone()).counters);
     assert!(runs.map(|counters| counters.get("suspended guards valid again")).sum::<u64>() > 0);
@@ -236,7 +234,7 @@ fn many_clients_leave_a_hung_primary_for_the_next_one_and_keep_their_leases() {
     let clients = short_or_long(50, 1_000);
     let counters = expect_whole_with(1, Options { hung_primary: Some(clients), ..Options::default() }).counters;
     assert_eq!(["hung primaries", "leases suspended", "sessions lost"].map(|name| counters.get(name)), [1, 0, 0]);
-    // A client that uses only cached locks notices nothing before its next keep-alive.
+    // A client that only uses cached locks notices nothing until its next keep-alive.
     let left = counters.get("silent primaries left for a later view");
     assert!(left >= clients as u64 * 9 / 10, "{left} of {clients} clients left the primary");
 }
@@ -264,7 +262,7 @@ fn a_volatile_member_that_loses_its_memory_and_keeps_its_incarnation_is_caught()
     println!("caught by seed {seed}: {}", violation.rule);
 }
 
-/// Each of these bugs can stop a member before an invariant of the simulator is violated.
+/// Each of these bugs can stop a member before a simulator invariant is violated.
 #[cfg(feature = "mutants")]
 #[test]
 fn assertions_of_the_replica_catch_injected_bugs() {
@@ -304,13 +302,13 @@ fn each_invariant_has_an_injected_bug() {
     }
 }
 
-/// Injects each bug. Its checker must catch it with some seed. The short run takes every sixth bug.
+/// Injects each bug, which its checker must catch with some seed. The short run only covers every sixth bug.
 #[test]
 fn injected_bugs_are_caught() {
     const SEEDS_MAX: u64 = 3_000;
     let remaining = Mutex::new(mutants().into_iter().step_by(short_or_long(6, 1)));
     let escaped = Mutex::new(Vec::new());
-    // An injected bug affects only the cores of one thread.
+    // An injected bug only affects the cores on one thread.
     std::thread::scope(|threads| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             threads.spawn(|| {

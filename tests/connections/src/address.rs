@@ -13,9 +13,9 @@ const PROXY_PORTS: u16 = 7300;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Address {
-    /// The address that the members use for this host, and for a replacement that keeps it.
+    /// The address at which members reach this host, or a replacement host that keeps the address.
     Host(HostId),
-    /// Another name of the member with this id.
+    /// An alternative name for the member with this id.
     Alias(u64),
     /// A load balancer or a tunnel.
     Proxy(u16),
@@ -47,14 +47,14 @@ impl Address {
         }
     }
 
-    /// Each address that a client can learn.
+    /// Every address that a client could learn about.
     pub(crate) fn all(scenario: &Scenario) -> BTreeSet<Address> {
         let replacements = scenario.steps.iter().filter(|(_, step)| matches!(step, Step::Replace { .. })).count();
         let hosts = (0..scenario.members as usize + replacements).map(Address::Host);
         hosts.chain(Address::configured(scenario)).collect()
     }
 
-    /// The endpoints of the clients.
+    /// The endpoints that the clients are configured with.
     pub(crate) fn configured(scenario: &Scenario) -> Vec<Address> {
         match scenario.route {
             Route::Direct => (0..scenario.members as usize).map(Address::Host).collect(),

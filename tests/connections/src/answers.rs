@@ -1,4 +1,4 @@
-//! What a member of the [model](crate::cluster) answers, and when. The waits are those of `lock-server`'s
+//! How and when a member of the [model](crate::cluster) responds. The delays match those in `lock-server`'s
 //! `next_primary.rs`.
 
 use std::time::Duration;
@@ -13,14 +13,14 @@ use crate::address::{Address, Site};
 use crate::cluster::{Cluster, HostId};
 use crate::scenario::Scenario;
 
-/// Id of the cluster in each welcome.
+/// The cluster id sent in every welcome message.
 pub(crate) const CLUSTER: u128 = 7;
-/// A backup holds an attach this long, in case a new view begins.
+/// How long a backup holds an attach request, in case a new view is about to start.
 const NEXT_VIEW_WAIT: Duration = Duration::from_millis(100);
-/// Longest time for which a member without a primary holds an attach.
+/// The longest that a member without a primary holds an attach request.
 const ATTACH_WAIT_MAX: Duration = Duration::from_secs(3);
 
-/// A member, as the client of one connection sees it.
+/// A member, as seen by the client on one connection.
 pub(crate) struct Member<'a> {
     pub(crate) scenario: &'a Scenario,
     pub(crate) cluster: &'a Cluster,
@@ -30,7 +30,7 @@ pub(crate) struct Member<'a> {
 }
 
 impl Member<'_> {
-    /// When the member answers a call that has arrived at this time, unless the cluster changes before.
+    /// When the member will answer a call that arrived at the given time, unless the cluster changes first.
     pub(crate) fn due(&self, request: &Request, arrived: Duration, now: Duration) -> Option<Duration> {
         let host = &self.cluster.hosts[self.host];
         let lease = self.scenario.lease;
@@ -40,7 +40,7 @@ impl Member<'_> {
             Request::Attach { .. } if host.view.primary != self.host => Some(arrived + NEXT_VIEW_WAIT),
             Request::Attach { .. } => Some(arrived),
             _ if self.refusal(now).is_some() => Some(arrived),
-            // A primary that cannot commit does not know that yet.
+            // A primary that cannot commit has not noticed yet.
             _ if self.cluster.active_primary() != Some(self.host) => None,
             Request::FetchMail { .. } => None,
             Request::RenewWaits { .. } => {
@@ -123,7 +123,7 @@ impl Member<'_> {
     }
 }
 
-/// Each holder has locks of its own, so every acquire succeeds.
+/// Each holder uses its own locks, so every acquire succeeds.
 fn outcomes(submission: &Submission) -> Vec<Outcome> {
     let outcomes = submission.requests.iter().map(|request| match request.command {
         Command::Acquire { .. } => {

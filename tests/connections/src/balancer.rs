@@ -1,7 +1,7 @@
 //! Which member a proxy chooses for a connection.
 //!
-//! Luck must not decide the comparison of two clients. So each load balancer gives each client the members in
-//! shuffled rounds, and the same ones in both runs. It can choose a failed member twice in a row, but not three times.
+//! Luck must not decide the comparison between two clients, so a load balancer assigns members to each client in
+//! shuffled rounds, which are the same in both runs. It can pick a failed member twice in a row, but never three times.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use crate::cluster::{Cluster, HostId};
 use crate::network::ClientId;
 use crate::scenario::{Balancer, Failure, Route, Scenario};
 
-/// Time until the health checks of the manual's HAProxy configuration remove a member.
+/// How long the health checks in the manual's HAProxy configuration take to remove a member.
 const CHECKS_FAIL: Duration = Duration::from_secs(3);
 
-/// The members that are left in each client's round at each load balancer.
+/// The members remaining in the current round, for each client and load balancer.
 #[derive(Debug, Default)]
 pub(crate) struct Rounds(BTreeMap<(ClientId, u16), (Random, Vec<u64>)>);
 

@@ -1,14 +1,14 @@
 //! A model of the members: which of them is the primary, and what each of them knows.
 //!
-//! It depends only on the scenario, so both clients of a seed meet the same cluster.
+//! The model depends only on the scenario, so both kinds of client see the same cluster for a given seed.
 
 use std::time::Duration;
 
 use crate::scenario::{Failure, Scenario, Step, Target};
 
-/// Time until the members notice the end of the primary's process.
+/// How long the members take to notice that the primary's process has died.
 const KILL_NOTICE: Duration = Duration::from_millis(5);
-/// Time until a member notices any other loss of contact.
+/// How long a member takes to notice any other loss of contact.
 const SILENCE_NOTICE: Duration = Duration::from_millis(250);
 
 /// Position of a host in [`Cluster::hosts`].
@@ -35,16 +35,16 @@ pub(crate) struct View {
 #[derive(Debug)]
 pub(crate) struct Host {
     pub(crate) member: u64,
-    /// The first host that had this one's address.
+    /// The first host that used this host's address.
     pub(crate) address: HostId,
     pub(crate) failure: Option<Failure>,
-    /// Counts the ends of its process.
+    /// How many times the host's process has exited.
     pub(crate) run: u32,
-    /// The last view that it has heard of.
+    /// The latest view that the host has heard of.
     pub(crate) view: View,
-    /// From when it knows that it has no working primary.
+    /// The time from which the host knows that it has no working primary.
     pub(crate) misses_primary_from: Option<Duration>,
-    /// Since when it has failed the health checks of a load balancer.
+    /// When the host started failing load balancer health checks.
     pub(crate) unready_since: Option<Duration>,
 }
 
@@ -53,12 +53,12 @@ impl Host {
         self.misses_primary_from.is_none_or(|from| now < from)
     }
 
-    /// Whether it reads its sockets, and so can forward or decline a connection.
+    /// Whether the host is reading its sockets, and can therefore forward or decline a connection.
     pub(crate) fn moves_bytes(&self) -> bool {
         matches!(self.failure, None | Some(Failure::Isolate | Failure::Stuck))
     }
 
-    /// Whether it welcomes clients and answers their calls.
+    /// Whether the host accepts clients and answers their calls.
     pub(crate) fn answers(&self) -> bool {
         matches!(self.failure, None | Some(Failure::Isolate))
     }
@@ -140,7 +140,7 @@ impl Cluster {
         }
     }
 
-    /// The hosts in the order in which they become the primary.
+    /// The hosts, in order of succession as primary.
     fn successors(&self) -> impl Iterator<Item = HostId> {
         let primary = self.hosts[self.view.primary].member as usize;
         self.view.hosts.iter().copied().cycle().skip(primary).take(self.view.hosts.len())

@@ -1,11 +1,12 @@
 //! Holds a client to one standard: **it keeps every lock that a naive client, which only redials, would keep.**
 //!
-//! Each seed draws a [`scenario`]: a route to the cluster, scarce resources, a history and faults. The scenario then
-//! runs with [`naive`] holders and with [`real`] ones, and the [`verdict`] compares them. The members are a model
-//! ([`cluster`], [`answers`]), because only their behaviour towards clients matters here, and so a seed takes
-//! milliseconds. Other libraries [`replay`] a seed over real sockets.
+//! Each seed generates a [`scenario`]: a route to the cluster, scarce resources, a history and faults. The scenario is
+//! run with [`naive`] holders and with [`real`] ones, and the [`verdict`] compares the results. Only the members'
+//! behaviour towards clients matters here, so they are modelled ([`cluster`], [`answers`]) and a seed runs in
+//! milliseconds. The other client libraries [`replay`] a seed over real sockets.
 //!
-//! The model has no CPU, so it cannot show an overload. `bench/run failover` and `tests/balancers` use real members.
+//! The model does not account for CPU time, so it cannot reveal overload. `bench/run failover` and `tests/balancers`
+//! use real members.
 
 mod address;
 mod answers;
@@ -31,7 +32,7 @@ use crate::network::Record;
 use crate::run::{Kind, run};
 use crate::scenario::Scenario;
 
-/// Most drivers that run at a time. They are idle for most of a scenario.
+/// Maximum number of drivers that run at a time. They are idle for most of a scenario.
 const DRIVERS_MAX: usize = 20;
 
 /// Checks that a client keeps every lock that a naive client keeps, in generated networks with generated faults.
@@ -69,10 +70,10 @@ fn main() -> ExitCode {
 /// Returns the number of failures.
 #[tokio::main(flavor = "current_thread")]
 async fn replay_all(scenarios: impl Iterator<Item = (u64, Scenario)>, driver: &Path, traces: bool) -> usize {
-    // Chosen in advance, because that work would delay the runs.
+    // Select the scenarios up front, because doing so later would delay the replays.
     let scenarios: Vec<_> = scenarios.collect();
     let replays = scenarios.iter().enumerate().map(async |(index, (seed, scenario))| {
-        // No other run on this machine has this address.
+        // Build an address that no other run on this machine uses.
         let [.., high, low] = std::process::id().to_be_bytes();
         let site = Site(Ipv4Addr::new(127, high.max(1), low, (index % 250 + 1) as u8));
         let records = replay::replay(scenario, driver, site, traces).await;

@@ -1,5 +1,5 @@
-//! The client to which the real one is compared. It has one connection, closes it at the first sign of trouble, and
-//! dials the named primary or else the next address.
+//! The baseline that the real client is compared with. It keeps one connection, closes it at the first sign of trouble,
+//! and then dials the primary it was told about, or else the next address.
 
 use std::time::Duration;
 
@@ -11,26 +11,26 @@ use lock_protocol::{
 use crate::address::Address;
 use crate::network::{Arrival, ClientId, LineId, Network};
 
-/// Time for a dial and its first call, apart from the spread.
+/// Timeout for a dial and its first call, not counting the spread.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Pause before the next dial, apart from the spread.
+/// Delay before the next dial, not counting the spread.
 const PAUSE: Duration = Duration::from_millis(100);
-/// It reads the member list on each new connection, and also at this interval.
+/// How often the client rereads the member list. It also reads the list on every new connection.
 const STATUS_INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
 pub(crate) struct Naive {
     id: ClientId,
-    /// Its part of the spread and of the status interval, from 0 to 1.
+    /// This client's fraction of the spread and of the status interval, from 0 to 1.
     lot: f64,
     /// The next address to dial comes first.
     addresses: Vec<Address>,
     pub(crate) session: Option<Opened>,
     pub(crate) connection: Option<Connection>,
-    /// When it dials, or gives up its connection.
+    /// When to dial next, or when to give up on the current connection.
     deadline: Option<Duration>,
     next_renewal: Duration,
-    /// Whether the last renewal has no answer.
+    /// Whether the last renewal is still unanswered.
     is_renewing: bool,
 }
 
@@ -105,7 +105,7 @@ impl Naive {
                 if self.is_renewing {
                     self.next_renewal = network.now;
                 }
-                // The refusal of this call reports a handover at once.
+                // This call is rejected on a handover, so the client finds out immediately.
                 network.call(line, 0, Request::FetchMail { in_use: Vec::new() });
             }
             Response::RenewWaits(Ok(_)) => {

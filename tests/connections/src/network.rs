@@ -1,5 +1,6 @@
 //! The connections between the clients and the [model](crate::cluster), through proxies, forwarding members and
-//! firewalls. It also records how each client fares, so the verdict does not depend on what a client says about itself.
+//! firewalls. The network also records how each client fares, so that the verdict does not rely on the clients' own
+//! reports.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,14 +13,14 @@ use crate::balancer::Rounds;
 use crate::cluster::{Cluster, HostId};
 use crate::scenario::{Balancer, Failure, Resource, Route, Scenario, Step};
 
-/// Round trip of a dial or a call.
+/// Round-trip time of a dial or a call.
 const ROUND_TRIP: Duration = Duration::from_millis(1);
 
-/// The holders come first, and then the newcomers.
+/// Holders are numbered first, followed by the newcomers.
 pub(crate) type ClientId = usize;
 pub(crate) type LineId = u64;
 
-/// What a client gets on a connection.
+/// An event that a client receives on a connection.
 #[derive(Debug)]
 pub(crate) enum Arrival {
     /// The TCP connect has succeeded.
@@ -29,7 +30,7 @@ pub(crate) enum Arrival {
     },
     /// The answer to the call with this id.
     Answer(u64, Box<Response>),
-    /// The dial has failed or was declined, or the other end has closed the connection.
+    /// The dial failed or was declined, or the peer closed the connection.
     End,
 }
 
@@ -37,14 +38,14 @@ pub(crate) enum Arrival {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Record {
     pub(crate) opened: Option<Duration>,
-    /// When the last answered renewal, or the open, was sent.
+    /// When the last acknowledged renewal, or the request that opened the session, was sent.
     lease_began: Duration,
-    /// The greatest age that its lease has reached, and when that lease began.
+    /// The maximum age that the client's lease has reached, and when that lease started.
     pub(crate) longest_age: Duration,
     pub(crate) oldest_lease_began: Duration,
-    /// Number of dials that have reached a member's process, apart from those for spare connections.
+    /// Number of dials that reached a member's process, excluding those for spare connections.
     pub(crate) dials: u32,
-    /// Number of all dials for spare connections.
+    /// Total number of dials for spare connections.
     pub(crate) spare_dials: u32,
 }
 
@@ -70,29 +71,29 @@ struct Line {
     wanted: Vec<u64>,
     dialled: Duration,
     stage: Stage,
-    /// The hosts that it has reached, each with its run. If there are two, the first one forwards.
+    /// The hosts that the connection has reached, each with its run number. If there are two, the first is forwarding.
     path: Vec<(HostId, u32)>,
     /// Each unanswered call, with its id and the time at which it was sent.
     calls: Vec<(u64, Request, Duration)>,
     is_dropped: bool,
-    /// Whether the proxy can see a close, although the connection is dropped.
+    /// Whether the connection was dropped behind the proxy, so that the proxy can still see the client close it.
     is_dropped_behind_proxy: bool,
-    /// Whether the client has closed it. It then only takes a slot.
+    /// Whether the client has closed the connection, which then merely occupies a slot.
     is_closed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
-    /// The client's host has no descriptor or port for it.
+    /// The client's host has run out of descriptors or ports.
     Failed,
     Connecting,
-    /// It waits in front of a full load balancer.
+    /// The connection is queued at a full load balancer.
     Queued,
     Hello,
     Open,
 }
 
-/// The connection ends.
+/// The connection has been closed.
 struct Ended;
 
 impl<'a> Network<'a> {
@@ -114,7 +115,7 @@ impl<'a> Network<'a> {
 
     // ----- what clients do
 
-    /// If `wanted` is not empty, other members decline the dial.
+    /// If `wanted` is not empty, members that are not in it decline the dial.
     pub(crate) fn dial(&mut self, client: ClientId, address: Address, wanted: Vec<u64>) -> LineId {
         self.records[client].spare_dials += u32::from(!wanted.is_empty());
         let has_descriptor = self.sockets().count() < self.scenario.limit(Resource::Descriptors);
@@ -143,7 +144,7 @@ impl<'a> Network<'a> {
         self.lines.values().filter(|line| !line.is_closed && line.stage != Stage::Failed)
     }
 
-    /// Number of descriptors that the clients' process has left in the first half of its limit.
+    /// How many more descriptors the clients' process can open before it reaches half of its limit.
     pub(crate) fn descriptors_to_spare(&self) -> isize {
         (self.scenario.limit(Resource::Descriptors) / 2) as isize - self.sockets().count() as isize
     }
@@ -182,7 +183,7 @@ impl<'a> Network<'a> {
         times.into_iter().filter(|time| *time > self.now).fold(self.scenario.end, Duration::min)
     }
 
-    /// Lets time pass, and returns what the clients get.
+    /// Advances the clock, and returns the events that the clients receive.
     pub(crate) fn advance(&mut self, now: Duration) -> Vec<(ClientId, LineId, Arrival)> {
         self.now = now;
         while let Some(&(_, step)) = self.scenario.steps.get(self.steps_done).filter(|(time, _)| *time <= now) {
@@ -248,8 +249,8 @@ impl<'a> Network<'a> {
         Ok(())
     }
 
-    /// Whether a connection that the client has closed still counts at a load balancer. Without `timeout server-fin`,
-    /// HAProxy waits for the member to close its side too.
+    /// Whether a connection that the client has closed still occupies a load balancer slot. Without `timeout
+    /// server-fin`, HAProxy waits for the member to close its side too.
     fn keeps_slot(&self, line: &Line) -> bool {
         let Route::Balancers { kind, .. } = self.scenario.route else { return false };
         let Some(&(entry, run)) = line.path.first() else { return false };
@@ -298,7 +299,8 @@ impl<'a> Network<'a> {
         Ok(())
     }
 
-    /// A connection ends with the process of a member. One that forwards also ends it when it hears of a new primary.
+    /// A connection is closed when a member's process dies. A forwarding member also closes it on learning of a new
+    /// primary.
     fn check_path(&self, line: &Line) -> Result<(), Ended> {
         let hosts = &self.cluster.hosts;
         let has_ended = |(host, run): (HostId, u32)| hosts[host].run != run;

@@ -17,7 +17,7 @@ use crate::address::Address;
 use crate::naive::Connection;
 use crate::network::{Arrival, ClientId, LineId, Network};
 
-/// The ids of the calls, which only tell the two uses of a connection apart.
+/// Call ids, which serve only to distinguish a connection's use as a spare from its use as the current connection.
 const ON_SPARE: u64 = 0;
 const ON_CURRENT: u64 = 1;
 
@@ -26,9 +26,9 @@ pub(crate) struct Real {
     client: SimulatedClient,
     current: Option<LineId>,
     spares: BTreeMap<SocketId, LineId>,
-    /// The dials among the spares.
+    /// The spare connections that are still being dialled.
     dials: BTreeMap<SocketId, Dial>,
-    /// The unanswered submission. There is at most one, for the lock to cache.
+    /// The outstanding submission. There is at most one, which acquires the lock to be cached.
     batch: Option<BatchId>,
     acquire: Option<BoxFuture<'static, Result<LockGuard, AcquireError>>>,
     is_fetching: bool,
@@ -36,7 +36,7 @@ pub(crate) struct Real {
 
 struct Dial {
     deadline: Duration,
-    /// The deadline once the TCP connect has succeeded.
+    /// The deadline that applies once the TCP connect has succeeded.
     welcome_deadline: Duration,
 }
 
@@ -154,7 +154,7 @@ impl Real {
         }
     }
 
-    /// A dial has failed, or a spare connection has ended.
+    /// Handles a failed dial or a closed spare connection.
     fn end(&mut self, network: &mut Network<'_>, socket: SocketId, is_timeout: bool) {
         let event = if self.dials.contains_key(&socket) {
             PoolEvent::DialFailed { answer: String::new(), cause: Cause::Other, is_timeout }

@@ -1,7 +1,8 @@
-//! Runs a scenario in real time, for a library behind its conformance driver.
+//! Runs a scenario in real time against a client library, through its conformance driver.
 //!
-//! Each address of the scenario is a port on a loopback address of this run's own, and leads into the same
-//! [`Network`] as in a simulation. Only TCP differs: it connects even where the simulation refuses or ignores the dial.
+//! Each address in the scenario maps to a port on a loopback address unique to this run, which feeds the same
+//! [`Network`] as a simulation uses. The only difference is at the TCP level: a connect succeeds even when the
+//! simulation refuses or ignores the dial.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -34,10 +35,10 @@ enum Action {
     Close,
 }
 
-/// Tells the holder's sockets apart.
+/// Identifies one of the holder's sockets.
 type SocketId = (Address, u64);
 
-/// Whether a driver can play the scenario. It has one client, and no way to limit its descriptors.
+/// Whether a driver can replay the scenario. A driver runs a single client and cannot limit its file descriptors.
 pub(crate) fn is_possible(scenario: &Scenario) -> bool {
     scenario.holders == 1 && scenario.scarce != Some(Resource::Descriptors)
 }
@@ -52,7 +53,7 @@ pub(crate) async fn replay(scenario: &Scenario, driver: &Path, site: Site, trace
     }
     let _driver = start_driver(scenario, driver, site).await?;
 
-    // The scenario begins with the first dial, however long the driver takes to start.
+    // The scenario starts at the first dial, however long the driver takes to launch.
     let first = tokio::time::timeout(scenario.end, actions.recv()).await;
     let mut next_action = first.map_err(|_| io::Error::other("the driver does not dial"))?;
     let began = Instant::now();
@@ -96,7 +97,7 @@ async fn start_driver(scenario: &Scenario, driver: &Path, site: Site) -> io::Res
     Ok(child)
 }
 
-/// The connection in the network for each of the holder's sockets.
+/// Maps each of the holder's sockets to its connection in the simulated network.
 #[derive(Default)]
 struct Sockets(BTreeMap<SocketId, (LineId, UnboundedSender<Arrival>)>);
 
@@ -152,7 +153,7 @@ async fn accept(
     }
 }
 
-/// Passes messages until one end closes the connection.
+/// Relays messages until either end closes the connection.
 async fn relay(
     mut connection: Connection,
     mut arrivals: UnboundedReceiver<Arrival>,
@@ -165,7 +166,7 @@ async fn relay(
                 Arrival::Welcome { member } => break member,
                 Arrival::Answer(..) | Arrival::End => return None,
             },
-            // A client sends nothing before the welcome, so it has given up.
+            // A client sends nothing before the welcome, so if this read returns, it has given up.
             _ = tokio::io::AsyncReadExt::read_u8(&mut connection) => return None,
         }
     };

@@ -11,7 +11,8 @@ use crate::network::{Arrival, ClientId, LineId, Network, Record};
 use crate::real::Real;
 use crate::scenario::{ARRIVAL, Scenario};
 
-/// Which client the holders use. Newcomers are always naive, because they only show what the holders leave to others.
+/// Which client the holders use. Newcomers are always naive, because they only test whether the holders leave enough
+/// resources for others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     Naive,
@@ -28,7 +29,7 @@ pub(crate) struct Clients {
 enum Client {
     Naive(Box<Naive>),
     Real(Box<Real>),
-    /// A newcomer that has got in, or a holder outside this process.
+    /// A newcomer that has already connected, or a holder outside this process.
     Absent,
 }
 
@@ -61,7 +62,7 @@ impl Clients {
         self.all[client] = Client::Absent;
     }
 
-    /// When a client has something to do. Like the clerk's timer, this is at least 1 ms away.
+    /// The next time a client has work to do. As with the clerk's timer, this is at least 1 ms away.
     pub(crate) fn next_time(&self, now: Duration) -> Duration {
         let next = self.all.iter().filter_map(Client::next_time).min();
         next.unwrap_or(Duration::MAX).max(now + Duration::from_millis(1))

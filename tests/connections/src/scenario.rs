@@ -1,4 +1,4 @@
-//! What a seed stands for: a network, a history and faults. All times count from the start of the run.
+//! The scenario that a seed generates: a network, a history and faults. All times are relative to the start of the run.
 
 use std::time::Duration;
 
@@ -9,24 +9,24 @@ pub(crate) const ARRIVAL: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Scenario {
-    /// Decides what is left to chance: when the holders start, their pauses, and the choices of a load balancer.
+    /// Seeds the remaining random choices: the holders' start times and pauses, and the load balancer's picks.
     pub(crate) luck: u64,
     pub(crate) route: Route,
     pub(crate) members: u64,
     pub(crate) holders: usize,
     pub(crate) lease: Duration,
-    /// What the primary announces. It stands for the cluster's other clients.
+    /// The spread that the primary announces, which represents the cluster's other clients.
     pub(crate) spread: Duration,
     /// Whether each holder also caches a lock, and so probes the primary.
     pub(crate) caches: bool,
-    /// The members' setting `forward-spares`.
+    /// The members' `forward-spares` setting.
     pub(crate) allows_spares: bool,
     pub(crate) scarce: Option<Resource>,
-    /// Time from the suspicion of a primary until the next one serves.
+    /// Time from when a primary is suspected until the next one is active.
     pub(crate) election: Duration,
-    /// In the order of their times.
+    /// Sorted by time.
     pub(crate) steps: Vec<(Duration, Step)>,
-    /// When a new client tries to get in.
+    /// The times at which new clients try to connect.
     pub(crate) newcomers: Vec<Duration>,
     pub(crate) end: Duration,
 }
@@ -34,9 +34,9 @@ pub(crate) struct Scenario {
 /// What the clients are configured with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
-    /// The addresses of the first members.
+    /// The addresses of the original members.
     Direct,
-    /// Another name for each member, which follows its replacements.
+    /// An alternative name for each member, which follows the member when it is replaced.
     Aliases {
         reaches_members: bool,
     },
@@ -52,20 +52,20 @@ pub(crate) enum Route {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Balancer {
-    /// It has health checks, and queues connections while it is full.
+    /// Runs health checks, and queues connections while it is full.
     Haproxy,
-    /// It skips only members that refuse the connection, and closes connections while it is full.
+    /// Only skips members that refuse the connection, and closes connections while it is full.
     Nginx,
-    /// Like a Kubernetes Service before its probes fail, it tries one member for each connection.
+    /// Tries a single member per connection, like a Kubernetes Service whose probes have not failed yet.
     Service,
 }
 
-/// Something of which each holder has only two.
+/// A resource that is limited to two per holder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Resource {
     /// Connections through each balancer.
     Slots,
-    /// Sockets of the process that contains all clients.
+    /// Sockets in the process that runs all the clients.
     Descriptors,
     /// Sockets to each address.
     Ports,
@@ -74,16 +74,16 @@ pub(crate) enum Resource {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
     Fail(Target, Failure),
-    /// Ends the failures of all members.
+    /// All members recover from their failures.
     Heal,
-    /// A new host takes this member's id, and perhaps its address. The old process stays as it is.
+    /// A new host takes over this member's id, and possibly its address. The old process is left as it is.
     Replace {
         member: u64,
         keeps_address: bool,
     },
     /// The primary hands over to its successor.
     HandOver,
-    /// A firewall forgets connections, and tells neither end.
+    /// A firewall drops connections without notifying either end.
     Drop {
         is_behind_proxy: bool,
         only_idle: bool,
@@ -93,7 +93,7 @@ pub(crate) enum Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
     Primary,
-    /// The member whose id is this much above the primary's, in a circle.
+    /// The member at this offset from the primary's id, wrapping around.
     Backup(u64),
     Member(u64),
     All,
@@ -103,7 +103,7 @@ pub(crate) enum Target {
 pub(crate) enum Failure {
     Kill,
     Hang,
-    /// The host answers no packet.
+    /// The host stops responding to packets.
     PowerOff,
     /// Only the replica thread hangs.
     Stuck,
@@ -117,7 +117,7 @@ impl Scenario {
         let members = pick(random, &[3, 3, 3, 5]);
         let route = draw_route(random, members);
         let scarce = draw_scarce(random, route);
-        // An operator allows spares only at a load balancer that has room for them.
+        // An operator only allows spare connections if the load balancer has room for them.
         let has_room = !matches!(scarce, Some(Resource::Slots | Resource::Ports));
         let mut scenario = Scenario {
             luck: random.number(),
@@ -206,14 +206,14 @@ impl Scenario {
         self.end += Duration::from_millis(least_ms + random.below(most_ms - least_ms));
     }
 
-    /// How much there is of this resource: two for each holder, and one for a new client.
+    /// The available amount of this resource: two per holder, plus one for a new client.
     pub(crate) fn limit(&self, resource: Resource) -> usize {
         if self.scarce == Some(resource) { 2 * self.holders + 1 } else { usize::MAX }
     }
 }
 
 impl Route {
-    /// Whether its addresses lead to the forwarding ports.
+    /// Whether the route's addresses lead to the forwarding ports.
     pub(crate) fn has_proxy(self) -> bool {
         matches!(self, Route::Balancers { .. } | Route::Tunnel { .. })
     }

@@ -1,4 +1,4 @@
-//! The standard to which a client is held.
+//! The criteria that a client must meet.
 
 use std::time::Duration;
 
@@ -8,13 +8,14 @@ use crate::network::Record;
 use crate::run::{Kind, run};
 use crate::scenario::Scenario;
 
-/// Time between SIGKILL and the end of the lease in `lockctl run`.
+/// How long before the lease expires `lockctl run` sends SIGKILL.
 const KILL_MARGIN: Duration = Duration::from_millis(250);
-/// A new client that gets in within this time beside naive holders must get in within twice this time.
+/// If a new client connects within this time alongside naive holders, it must connect within twice this time alongside
+/// real ones.
 const ENTRY: Duration = Duration::from_secs(3);
-/// Number of runs with naive clients that must all do better before a seed fails.
+/// A seed fails only if naive clients do better in all of this many runs.
 const DRAWS: u64 = 100;
-/// Dials with which a client looks for one member behind a load balancer, in all its attempts.
+/// Total number of dials that a client may make to find one particular member behind a load balancer.
 const BLIND_DIALS: u32 = 16;
 
 /// Age of the lease at which `lockctl run` sends SIGTERM, with its default grace period.
@@ -22,20 +23,21 @@ fn deadline(lease: Duration) -> Duration {
     lease - lease_margin(lease) - lease / 5 - KILL_MARGIN
 }
 
-/// Whether naive holders get through the scenario, so that it can show anything.
+/// Whether naive holders survive the scenario. If they do not, it proves nothing.
 pub(crate) fn is_survivable(scenario: &Scenario) -> bool {
     keep_their_locks(scenario, &run(scenario, Kind::Naive, false))
 }
 
-/// They must have a tenth of the lease left, because any client that pauses between its attempts can miss a cluster
-/// that returns just before the deadline.
+/// The holders must have a tenth of the lease to spare, because any client that pauses between attempts can miss a
+/// cluster that comes back just before the deadline.
 fn keep_their_locks(scenario: &Scenario, naive: &[Record]) -> bool {
     let longest = deadline(scenario.lease) - scenario.lease / 10;
     naive[..scenario.holders].iter().all(|holder| holder.opened.is_some() && holder.longest_age <= longest)
 }
 
-/// Returns an error if the real clients have fared worse than naive ones do with any luck. When faults follow each
-/// other within seconds, chance decides whether a client's new connection leads to the next member that fails.
+/// Returns an error if the real clients fared worse than naive ones do under every draw of luck. Several draws are
+/// needed because, when faults are seconds apart, chance decides whether a client reconnects to the member that fails
+/// next.
 pub(crate) fn judge(scenario: &Scenario, real: &[Record]) -> Result<(), String> {
     let against = |draw: u64| {
         let redrawn = Scenario { luck: scenario.luck.wrapping_add(draw), ..scenario.clone() };
@@ -74,7 +76,8 @@ fn compare(scenario: &Scenario, naive: &[Record], real: &[Record]) -> Result<(),
     check_dials(scenario, &naive[holders.clone()], &real[holders])
 }
 
-/// Each step of the scenario may cost a holder one more dial for each member, or a plan for its spare connections.
+/// Each step of the scenario may cost a holder one extra dial per member, or one round of dials for its spare
+/// connections.
 fn check_dials(scenario: &Scenario, naive: &[Record], real: &[Record]) -> Result<(), String> {
     let sum = |records: &[Record], count: fn(&Record) -> u32| records.iter().map(count).sum::<u32>();
     let rounds = (scenario.holders * scenario.members as usize * (1 + scenario.steps.len())) as u32;

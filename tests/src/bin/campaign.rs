@@ -272,8 +272,7 @@ async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::Spac
         None => Ground::Loopback,
         Some(space) => Ground::in_namespaces(space, first).map_err(|failure| failure.to_string())?,
     };
-    // If namespaces are not possible, the run is short, because most of the requested faults cannot
-    // be injected.
+    // Without namespaces most of the requested faults cannot be injected, so keep the run short.
     let fell_back = matches!(ground, Ground::Loopback) && !arguments.loopback;
     let minutes = if fell_back { arguments.minutes.min(FALL_BACK_MINUTES) } else { arguments.minutes };
     let until = Instant::now() + Duration::from_secs_f64(minutes * 60.0);
@@ -318,9 +317,9 @@ async fn run(arguments: &Arguments, space: Option<plumeria_tests::campaign::Spac
     Ok(())
 }
 
-/// The command that repeats the choices of one round.
+/// The command that reproduces one round's random choices.
 fn repeat_command(arguments: &Arguments, round: &RoundSettings) -> String {
-    // tests/scripts/campaign adds the drivers and lockctl, and these change the choices of a seed.
+    // tests/scripts/campaign adds the drivers and lockctl, which affect a seed's random choices.
     let has_all_clients = arguments.common.drivers.is_some() && round.lockctl.is_some();
     let program = if has_all_clients { "tests/scripts/campaign" } else { "tests/scripts/run-program campaign" };
     let mut flags = format!(" --rounds 1 --seed {} --round-seconds {}", round.seed, arguments.round_seconds);
@@ -357,7 +356,7 @@ fn repeat_command(arguments: &Arguments, round: &RoundSettings) -> String {
     format!("{program}{flags}")
 }
 
-/// The command that repeats the kill loops of one mode.
+/// The command that reproduces one mode's kill loops.
 fn repeat_command_of_loops(flags: &LoopFlags, seed: u64, mode: Durability) -> String {
     let KillLoops { kills, at_once } = flags.loops;
     let drivers = path_flag("--drivers", flags.common.drivers.as_deref());

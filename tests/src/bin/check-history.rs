@@ -1,4 +1,4 @@
-//! Checks recorded histories of locks, with one operation per line.
+//! Checks recorded lock histories, which contain one operation per line.
 
 use std::fs::File;
 use std::io::BufReader;

@@ -33,7 +33,7 @@ fn run(part: Part) -> Result<(), String> {
             Part::Recovery => demo::recovery(&server).await,
         }
     }));
-    // The failure comes last, where the reader looks first.
+    // Print the failure last, because that is where the reader looks first.
     outcome.inspect_err(|_| eprintln!("{}", last_words())).map_err(|failure| failure.to_string())?;
     println!("\nall checks passed");
     Ok(())

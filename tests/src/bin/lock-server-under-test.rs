@@ -1,10 +1,10 @@
-//! The lock server with break points, for the lab; see [`lock_server::command_line`].
+//! The lock server with breakpoints, for the lab; see [`lock_server::command_line`].
 //!
-//! With `PLUMERIA_TEST_IGNORES_PAUSES=1`, it has an injected bug: its election timeout never rises.
+//! Setting `PLUMERIA_TEST_IGNORES_PAUSES=1` injects a bug: the election timeout never increases.
 
 use std::process::ExitCode;
 
-/// The allocator of the server that ships.
+/// The same allocator as in the production server.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,4 +1,4 @@
-//! Clients that compete for locks of running servers.
+//! Clients that compete for locks on running servers.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use lock_client::{LockClient, Mode};
 use plumeria_tests::lab::{Checked, LOCK_TESTS, LockTestSettings, Storm, StormSettings, monotonic, run_lock_test};
 use plumeria_tests::program;
 
-/// Interval between two lines of `--hold`.
+/// Interval between the lines that `--hold` prints.
 const HOLDER_TICK: Duration = Duration::from_millis(10);
 
 /// Tests a lock service with six clients and an oracle that knows all holders.
@@ -85,14 +85,13 @@ fn endpoints(arguments: &Arguments) -> Vec<String> {
     arguments.endpoints.split(',').map(str::to_owned).collect()
 }
 
-/// Prints the token, and then repeatedly the end of the guard's validity, on a clock that all
-/// processes share.
+/// Prints the token, and then keeps printing when the guard's validity ends, on a clock that all processes share.
 async fn hold(arguments: &Arguments, name: &str, lease: Duration) -> Checked<()> {
     let client = LockClient::builder(endpoints(arguments)).name("holder").lease(lease).connect().await?;
     let guard = client.acquire(name, Mode::Exclusive).await?;
     println!("token {}", guard.token());
     loop {
-        // Read first, so that the printed time is never later than the true one.
+        // Read the clock first, so that the printed time is never later than the true one.
         let now = monotonic();
         println!("until {}", (now + guard.valid_for()).as_nanos());
         tokio::time::sleep(HOLDER_TICK).await;

@@ -1,4 +1,4 @@
-//! Checks models within larger bounds than the tests use.
+//! Runs the model checker with larger bounds than the tests use.
 
 use std::process::ExitCode;
 

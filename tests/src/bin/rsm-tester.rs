@@ -46,7 +46,7 @@ fn main() -> ExitCode {
             for way in scenario.ways {
                 let what = format!("{} ({way})", scenario.name);
                 print!("{:>2} {what:<95} ", scenario.number);
-                // The scenarios continue if the terminal is gone.
+                // Keep running the scenarios even if the terminal is gone.
                 drop(std::io::stdout().flush());
                 let verdict = scenario.run_interruptibly(&programs, *way);
                 let outcome = if verdict.failure.is_none() { "ok" } else { "FAILED" };

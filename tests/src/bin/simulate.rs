@@ -75,7 +75,7 @@ struct Arguments {
 /// Distance between the first seeds of the searches for an injected bug.
 const START_STEP: u64 = 1_000_000;
 
-/// Seeds among which those for the rare branches are chosen.
+/// The range from which the seeds for the rare branches are chosen.
 const BRANCH_RANGE: std::ops::RangeInclusive<u64> = 401..=1200;
 
 fn main() -> ExitCode {

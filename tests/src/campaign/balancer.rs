@@ -1,4 +1,4 @@
-//! A load balancer inside a client's process, with round robin and without health checks.
+//! A round-robin load balancer without health checks, which runs inside a client process.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,12 +7,12 @@ use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-/// Longest wait for one member's host.
+/// Timeout for connecting to one member's host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Wait before the next host is dialled as well. On a loaded machine, each host can be slower than this.
+/// Delay before the next host is dialled in parallel. On a loaded machine, every host may be slower than this.
 const DIAL_DELAY: Duration = Duration::from_millis(150);
 
-/// Returns an address that leads to each of these ports in turn.
+/// Returns an address that forwards to each of these ports in turn.
 pub(super) async fn start(ports: &[String]) -> std::io::Result<String> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?.to_string();

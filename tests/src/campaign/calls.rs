@@ -1,12 +1,12 @@
-//! Converts the reports of users into a history of locks, guard by guard.
+//! Converts the users' reports into a lock history, one guard at a time.
 //!
-//! A guard counts as held from the moment its user received it until it was dropped, or until the
-//! end of its reported validity if that is earlier. This also holds for a client that was killed or
-//! cut off. The session of a killed client may end at any time after the validity of its last
-//! guard. Until the session ends, the service may grant its open calls.
+//! A guard counts as held from the moment its user received it until it was dropped, or until its reported validity ran
+//! out if that is earlier. The same applies to a client that was killed or cut off. A killed client's session may
+//! expire at any time after its last guard's validity runs out, and until then the service may still grant its
+//! outstanding calls.
 //!
-//! The latest validity that a guard reported is also recorded as its promise. So a guard that is
-//! valid again counts as held throughout its suspension.
+//! The latest validity that a guard reported is also recorded as its guarantee, so a guard that becomes valid again
+//! counts as held throughout its suspension.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use lock_client::{FencingToken, Mode, SessionId};
 use super::diary::{Ask, SEMAPHORE, Said};
 use crate::linearizability::locks::{Call, Guard, HeldPermit, History, Recorder};
 
-/// A call without an answer, or a guard that is not dropped.
+/// A call that has not been answered, or a guard that has not been dropped yet.
 #[derive(Debug)]
 enum UnderWay {
     Called { session: u64, at: u64, call: Call },
@@ -34,24 +34,23 @@ struct Held {
 }
 
 impl Held {
-    /// Time until which the guard was certainly valid and in use. If the guard was already invalid
-    /// when the call returned, this is the start of the call, because the guard may have ended at
-    /// any time after it.
+    /// The time until which the guard was certainly valid and in use. If the guard was already invalid when the call
+    /// returned, this is the start of the call, because it could have expired at any time since.
     fn last_valid(&self) -> u64 {
         let until = self.until.min(self.freed.unwrap_or(u64::MAX));
         if self.returned < until { until } else { self.called }
     }
 }
 
-/// All open calls of a round. Finished calls are only in the recorder.
+/// All outstanding calls in a round. Finished calls are kept only in the recorder.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
     recorder: Recorder,
-    /// By client and number of the call.
+    /// Keyed by client and call number.
     under_way: BTreeMap<(u64, u64), UnderWay>,
-    /// All permits, by client and number of the call.
+    /// All permits, keyed by client and call number.
     permits: BTreeMap<(u64, u64), HeldPermit>,
-    /// Starts of jobs.
+    /// The history of job starts.
     starts: History,
     /// Time of the last grant for each client.
     granted_at: BTreeMap<u64, u64>,
@@ -116,8 +115,8 @@ impl Calls {
         self.granted_at.get(&client).is_some_and(|at| *at > since)
     }
 
-    /// Returns the complete history. All clients must have ended, so that every open call belongs
-    /// to a killed client.
+    /// Returns the complete history. All clients must have exited, so that any outstanding call belongs to a killed
+    /// client.
     pub(crate) fn end(&mut self) -> History {
         let mut promised = BTreeMap::new();
         let mut asked = BTreeMap::new();
@@ -154,7 +153,7 @@ mod tests {
     use super::*;
     use crate::linearizability::locks::{View, check};
 
-    /// Client, whether exclusive, token, begin and end of the validity, time of the drop.
+    /// Client, whether exclusive, token, start and end of the validity, and the time it was dropped.
     type HeldLock = (u64, bool, u64, (u64, u64), Option<u64>);
 
     fn judged(held: &[HeldLock]) -> Result<(), String> {

@@ -1,6 +1,6 @@
-//! A client process: a session whose users compete for a few locks and change what these locks
-//! protect. Other users take permits of a semaphore, or run jobs once per period. Every second client
-//! also makes further locks hot. Most uses have an outage grace, and some last until the next renewal.
+//! A client process: one session whose users compete for a few locks and modify the resources that those locks protect.
+//! Other users acquire semaphore permits, or run jobs once per period. Every other client also makes some additional
+//! locks hot. Most acquisitions have a grace period, and some last until the next renewal.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -26,52 +26,52 @@ use crate::simulator::dice::{Dice, MILLION};
 /// Concurrent users of one session.
 const USERS: [User; 7] =
     [User::Locks, User::Locks, User::Locks, User::LongLocks, User::Permits, User::Permits, User::Jobs];
-/// The users of a calm client, and their pause after each use and between two looks at a held lock.
+/// The users of a calm client, and how long they pause after each acquisition and between checks of a held lock.
 const CALM_USERS: [User; 3] = [User::Locks, User::LongLocks, User::Permits];
 const CALM_PAUSE: Duration = Duration::from_secs(1);
-/// Limits and weights of the requests for permits.
+/// Limits and weights of the permit requests.
 const SIZES: [(u32, u32); 5] = [(3, 1), (3, 1), (3, 1), (3, 2), (4, 1)];
-/// Periods of the jobs. The longer one outlasts a failover and a restart of all members.
+/// Job periods. The longer one outlasts a failover and a restart of all members.
 const PERIODS_MS: [u64; 2] = [300, 5000];
-/// Uses of the hot lock in a row. A lock becomes hot after about 100.
+/// Consecutive acquisitions of the hot lock. A lock becomes hot after about 100.
 const HOT_USES: u64 = 400;
-/// Locks that can become hot. A client does not cache a lock that others want all the time.
+/// Number of locks that can become hot. A client does not cache a lock that is constantly contended.
 const HOT_LOCKS: u64 = 8;
-/// Locks that are held until a renewal. There are few enough that a holder often has a rival.
+/// Number of locks that are held until a renewal. There are few enough that they are often contended.
 const LONG_LOCKS: u64 = 6;
-/// The end of a validity moves by more than this at a renewal, in ns. It is half of the shortest interval.
+/// A renewal extends a guard's validity by more than this, in ns. It is half the shortest renewal interval.
 const RENEWED_NS: u64 = 100_000_000;
-/// Uses after which the user looks whether the client is to finish.
+/// Number of acquisitions between checks of whether the client has been asked to finish.
 const HOT_STEP: u64 = 20;
 /// Timeout for finding a primary.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which a held guard's validity is reported.
 const REPORT_EVERY: Duration = Duration::from_millis(40);
 
-/// Settings of a client.
+/// A client's settings.
 #[derive(Clone, Debug)]
 pub struct ClientSettings {
-    /// Servers.
+    /// Server addresses.
     pub endpoints: Vec<String>,
-    /// Whether these are forwarding ports, which the client reaches through one address.
+    /// Whether the endpoints are forwarding ports, which the client reaches through a single address.
     pub is_balanced: bool,
     /// Name of the session.
     pub name: String,
-    /// Seed of its random choices.
+    /// Seed for the client's random choices.
     pub seed: u64,
     /// Requested lease.
     pub lease: Duration,
     /// Number of locks.
     pub locks: u64,
-    /// Program through which it uses the library of another language. `None` for the Rust client.
+    /// The driver for another language's client library, or `None` for the Rust client.
     pub driver: Option<PathBuf>,
 }
 
-/// What a user uses.
+/// The kind of work that a user does.
 #[derive(Clone, Copy)]
 enum User {
     Locks,
-    /// Each outage that outlasts the lease finds its guard in use.
+    /// Holds its guard long enough to be affected by every outage that outlasts the lease.
     LongLocks,
     Permits,
     Jobs,
@@ -91,7 +91,7 @@ pub fn run_client(settings: ClientSettings) -> std::io::Result<()> {
     run(settings, false)
 }
 
-/// Like [`run_client`], with few calls, so that several clusters can share a small machine.
+/// Like [`run_client`], but makes few calls, so that several clusters can share a small machine.
 pub fn run_calm_client(settings: ClientSettings) -> std::io::Result<()> {
     run(settings, true)
 }
@@ -116,7 +116,7 @@ fn run(mut settings: ClientSettings, is_calm: bool) -> std::io::Result<()> {
                 return;
             }
         }
-        // The driver has ended.
+        // The driver has exited.
         std::process::exit(1);
     })?;
     let listener = Rc::clone(&client);
@@ -140,7 +140,7 @@ fn run(mut settings: ClientSettings, is_calm: bool) -> std::io::Result<()> {
     })
 }
 
-/// The certificate that the libraries of the other languages find through the same variable.
+/// Loads the certificate from the same environment variable as the other languages' libraries use.
 fn tls() -> std::io::Result<Option<Tls>> {
     let certificate = std::env::var_os("LOCK_TLS_CERT").map(PathBuf::from);
     let tls = certificate.as_ref().and_then(|path| path.parent()).map(client_tls).transpose();
@@ -163,7 +163,7 @@ impl Client {
         }
     }
 
-    /// Opens one session after the other, with the Rust client.
+    /// Opens one session after another with the Rust client.
     async fn live(&self, tls: Option<Tls>, dice: &mut Dice) {
         let cache_mode = if self.has_hot_lock() { CacheMode::Hot } else { CacheMode::Explicit };
         while !self.finishing.get() {
@@ -173,13 +173,12 @@ impl Client {
             // No primary answered. Try again.
             let Ok(locks) = builder.connect().await else { continue };
             self.use_session(&locks.with_cache_mode(cache_mode), dice).await;
-            // If the server does not confirm this, the locks become free later, when the lease
-            // ends.
+            // If the server does not confirm the close, the locks are freed when the lease expires.
             drop(locks.close().await);
         }
     }
 
-    /// Runs all users until the session is lost or the client is to finish.
+    /// Runs all users until the session is lost or the client is asked to finish.
     async fn use_session(&self, library: &impl Library, dice: &mut Dice) {
         say(&Said::Opened { session: library.session() });
         let users: &[User] = if self.is_calm { &CALM_USERS } else { &USERS };
@@ -192,7 +191,7 @@ impl Client {
             let op = self.ops.replace(self.ops.get() + 1);
             let (used, pause_ms) = match user {
                 User::Locks => {
-                    // Some of these uses take a hot lock away from its client.
+                    // Some of these acquisitions take a hot lock away from the client that caches it.
                     let locks = self.settings.locks + if dice.chance(MILLION / 10) { HOT_LOCKS } else { 0 };
                     (self.use_lock(library, op, dice.below(locks), &mut dice).await, (1, 40))
                 }
@@ -215,7 +214,7 @@ impl Client {
         }
     }
 
-    /// The history needs tokens, so it has only the last use. The timed store checks the cached ones.
+    /// The history needs tokens, so it includes only the last acquisition. The timed store checks the cached ones.
     async fn use_hot_lock(&self, library: &impl Library, op: u64, dice: &mut Dice) -> Result<(), Refused> {
         let lock = self.settings.locks + dice.below(HOT_LOCKS);
         let add_one = async |guard: &LockGuard| {
@@ -275,8 +274,8 @@ impl Client {
         Ok(())
     }
 
-    /// Reads, waits and writes. Only the lock prevents other writes in between. The client does not
-    /// check its guard before the write. The stores check the token or the time instead.
+    /// Reads, waits and writes, with only the lock to prevent other writes in between. The client does not check its
+    /// guard before writing; the stores check the token or the time instead.
     async fn add_one(
         &self,
         held: &Held<'_, impl Library>,
@@ -324,7 +323,7 @@ async fn run_job(library: &impl Library, op: u64, dice: &mut Dice) -> Result<(),
     let period_ms = *dice.pick(&PERIODS_MS);
     let job = format!("campaign/every-{period_ms}-ms");
     let from_ms = match library.run_once(op, &job, Duration::from_millis(period_ms)).await {
-        // The wall-clock time of this client or of the primary has stepped.
+        // This client's or the primary's wall clock has been stepped.
         Err(Refused::Wrongly(why)) if why.contains("check both clocks") => return Ok(()),
         ran => ran?,
     };
@@ -334,7 +333,7 @@ async fn run_job(library: &impl Library, op: u64, dice: &mut Dice) -> Result<(),
 
 fn draw_timeout_ms(dice: &mut Dice) -> Option<u64> {
     match dice.below(10) {
-        // A try.
+        // Try without waiting.
         0 => Some(0),
         1..=2 => Some(dice.spread((20, 3000))),
         _ => None,
@@ -349,7 +348,7 @@ struct Held<'a, L: Library> {
 }
 
 impl<L: Library> Held<'_, L> {
-    /// End of the validity, or zero if it is invalid.
+    /// When the guard's validity ends, or zero if the guard is invalid.
     async fn valid_until(&self) -> Result<u64, Refused> {
         let before = now();
         Ok(match self.library.valid_for(&self.hold).await? {
@@ -358,14 +357,14 @@ impl<L: Library> Held<'_, L> {
         })
     }
 
-    /// Reports and returns the end of the validity.
+    /// Reports and returns the time at which the guard's validity ends.
     async fn report(&self) -> Result<u64, Refused> {
         let until = self.valid_until().await?;
         say(&Said::Valid { op: self.op, until });
         Ok(until)
     }
 
-    /// Waits for a random time, and reports the validity meanwhile.
+    /// Waits for a random time, reporting the guard's validity in the meantime.
     async fn pause(&self, dice: &mut Dice) -> Result<(), Refused> {
         let long = dice.chance(MILLION / 15);
         let mut left = Duration::from_millis(if long { dice.between((100, 600)) } else { dice.spread((1, 8)) });

@@ -1,9 +1,9 @@
-//! Commands under `lockctl run` on the hosts of the clients, with and without an outage grace.
+//! Runs commands under `lockctl run` on the client hosts, with and without a grace period.
 //!
-//! Each command appends its token to the file of its lock, again and again. A paused command appends nothing, so it
-//! counts as stopped. If a token in the file is smaller than the one before it, two commands have overlapped.
+//! Each command repeatedly appends its token to its lock's file. A paused command appends nothing, so it counts as
+//! stopped. If a token in the file is smaller than the one before it, two commands have overlapped.
 //!
-//! Faults of client processes do not reach `lockctl`, which cannot act while it is stopped.
+//! Client process faults are not applied to `lockctl`, because it cannot act while it is stopped.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,20 +23,20 @@ use super::report::Runs;
 use crate::lab::{Checked, Failure, wrong};
 use crate::simulator::dice::Dice;
 
-/// Runs until its input ends. `$0` is the file of its lock.
+/// Runs until its input is closed. `$0` is the lock's file.
 const SCRIPT: &str = r#"trap 'echo continued' CONT
 echo started
 while echo "$LOCK_TOKEN" >> "$0"; read -r -t 0.02; (($? > 128)); do :; done"#;
-/// Number of locks. It is below the number of hosts, so a holder that is cut off has a rival.
+/// Number of locks. There are fewer locks than hosts, so that a holder that is cut off has a competitor.
 const LOCKS: u64 = 3;
-/// Shortest lease. `lockctl` must stop its command within a fifth of it, also on a loaded machine.
+/// Minimum lease. `lockctl` must be able to stop its command within a fifth of it, even on a loaded machine.
 pub(super) const LEASE_MIN: Duration = Duration::from_secs(2);
 /// Exit status of `lockctl` if no primary answers.
 const UNAVAILABLE: i32 = 69;
-/// Exit status of `lockctl` if it has ended the command.
+/// Exit status of `lockctl` if it terminated the command.
 const LOST: i32 = 76;
 
-/// One loop of `lockctl run` on each client's host.
+/// A `lockctl run` loop on each client host.
 #[derive(Debug)]
 pub(super) struct Commands {
     loops: JoinSet<Checked<Runs>>,
@@ -45,7 +45,7 @@ pub(super) struct Commands {
 }
 
 struct Host {
-    /// The command line up to the options of one run.
+    /// The start of the command line, up to the options that differ between runs.
     words: Vec<String>,
     files: PathBuf,
     lease: Duration,
@@ -73,7 +73,7 @@ impl Commands {
         Ok(Commands { loops, finishing, files })
     }
 
-    /// Lets the commands end, and checks their files.
+    /// Lets the commands finish, and checks their files.
     pub(super) async fn end(mut self) -> Checked<Runs> {
         self.finishing.send_replace(true);
         let Ok(hosts) = timeout(DEADLINE, std::mem::take(&mut self.loops).join_all()).await else {
@@ -90,7 +90,7 @@ impl Commands {
     }
 }
 
-/// The first pair of tokens that falls.
+/// The first pair of consecutive tokens in decreasing order.
 fn overlap(file: &str) -> Option<(u64, u64)> {
     let tokens = file.lines().filter_map(|line| line.parse().ok());
     tokens.clone().zip(tokens.skip(1)).find(|(before, after)| after < before)
@@ -122,7 +122,7 @@ impl Host {
                 _ = self.finishing.wait_for(|is_finishing| *is_finishing) => {}
             }
         }
-        // This also ends the input.
+        // This also closes the command's input.
         let output = child.wait_with_output().await?;
         stdout.read_to_string(&mut said).await?;
         match output.status.code() {
@@ -135,7 +135,7 @@ impl Host {
     }
 }
 
-/// No grace period, one that an outage can outlast, or one that outlasts each fault.
+/// Picks no grace period, one that an outage can outlast, or one that outlasts every fault.
 pub(super) fn draw_grace(lease: Duration, dice: &mut Dice) -> Duration {
     const LONG: Duration = Duration::from_secs(600);
     *dice.pick(&[Duration::ZERO, Duration::ZERO, (lease / 2).max(lock_client::OUTAGE_GRACE_MIN), LONG, LONG, LONG])

@@ -1,9 +1,8 @@
 //! Messages between the driver and a client process, as JSON lines.
 //!
-//! Times are readings of the machine's monotonic clock in ns, which all processes share. A client
-//! reads the clock before it calls, drops a guard, or asks for its validity, and after it was
-//! granted a lock. The span from `Granted` to the earlier of `Freed` and the last `until` therefore
-//! lies within the guard's true validity.
+//! Times are in ns on the machine's monotonic clock, which all processes share. A client reads the clock before it
+//! makes a call, drops a guard or queries a guard's validity, but after it is granted a lock. The span from `Granted`
+//! to the earlier of `Freed` and the last `until` therefore lies within the guard's true validity.
 
 use serde::{Deserialize, Serialize};
 
@@ -26,14 +25,14 @@ pub struct AcquireOptions {
 pub enum Said {
     /// A session was opened.
     Opened {
-        /// Its number at the server.
+        /// The session's number on the server.
         session: u64,
     },
-    /// A user calls for a lock.
+    /// A user requests a lock.
     Called {
-        /// Number of the call within the process.
+        /// Call number, unique within the process.
         op: u64,
-        /// Session at this time.
+        /// The client's current session.
         session: u64,
         /// Time before the call.
         at: u64,
@@ -59,14 +58,14 @@ pub enum Said {
         op: u64,
         /// Time after the call returned.
         at: u64,
-        /// The client's reason.
+        /// The reason that the client library gave.
         why: String,
     },
-    /// A user has a permit. The following reports about this call are the same as for a guard.
+    /// A user was granted a permit. Later reports about this call are the same as for a guard.
     Permit {
         /// Number of the call.
         op: u64,
-        /// The permit, with the end of its first validity.
+        /// The permit, with the end of its initial validity.
         permit: HeldPermit,
     },
     /// A job that runs once per period has started.
@@ -76,12 +75,12 @@ pub enum Said {
         /// Its period.
         start: Start,
     },
-    /// A user has used a lock many times in a row without reading a token.
+    /// A user acquired a lock many times in a row without reading its token.
     Heated {
-        /// Uses that the cache served, as far as the client knows.
+        /// Number of acquisitions served from the cache, as far as the client knows.
         cached: u64,
     },
-    /// Periodic report of a held guard.
+    /// Periodic report on a held guard.
     Valid {
         /// Number of the call.
         op: u64,
@@ -111,18 +110,18 @@ pub enum Said {
     Ask(Ask),
     /// The client saw something that the service must not do.
     Trouble(String),
-    /// The session is closed, the process ends.
+    /// The session is closed and the process is about to exit.
     Ended,
 }
 
-/// Resources outside the service that locks protect.
+/// The external resources that the locks protect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Store {
     /// A counter that checks fencing tokens.
     Fenced,
-    /// A counter that checks the end of the validity.
+    /// A counter that checks the guard's validity deadline.
     Timed,
-    /// A set that checks the end of the validity.
+    /// A set that checks the guard's validity deadline.
     Set,
 }
 
@@ -139,24 +138,23 @@ pub struct Ask {
     pub until: u64,
     /// Which store.
     pub store: Store,
-    /// `None` to read. To write, the value that the client has read. The store replaces it with the
-    /// next one.
+    /// `None` for a read. For a write, the value that the client read, which the store replaces with its successor.
     pub replace: Option<Value>,
 }
 
-/// The number of a counter, or the elements of a set.
+/// A counter's value, or a set's elements.
 pub type Value = Vec<u64>;
 
 /// Message from the driver to a client.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ToClient {
-    /// The store's value after the request, or `None` if it refused the request.
+    /// The store's value after the request, or `None` if it rejected the request.
     Store {
         /// Number of the call.
         op: u64,
         /// Value of the store.
         value: Option<Value>,
     },
-    /// Finish open work, close the session and exit.
+    /// Finish outstanding work, close the session and exit.
     Finish,
 }

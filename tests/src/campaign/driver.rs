@@ -1,4 +1,4 @@
-//! A client library of another language, behind a small program that executes commands.
+//! Another language's client library, controlled through a small driver process that executes commands.
 //!
 //! `tests/conformance/README.md` describes its arguments, commands and answers.
 
@@ -19,24 +19,24 @@ use tokio::time::sleep;
 use super::client::ClientSettings;
 use super::library::{Granted, Library, Refused, WaitLimits};
 
-/// Pause after a lost session. A library may report the loss at once until it has a new one.
+/// Delay after a lost session. A library may keep reporting the loss immediately until it has a new session.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// The running program.
+/// The running driver process.
 #[derive(Debug)]
 pub(super) struct Driver {
     child: RefCell<Child>,
-    /// `None` after the end of the input. Writes do not block, because few commands are open.
+    /// `None` once the input is closed. Writes do not block, because few commands are outstanding at a time.
     stdin: RefCell<Option<ChildStdin>>,
-    /// Open commands by their id.
+    /// Outstanding commands, by id.
     open: RefCell<BTreeMap<u64, oneshot::Sender<String>>>,
     session: u64,
-    /// The outage grace that was set last.
+    /// The most recently set grace period.
     grace: Cell<Duration>,
 }
 
 impl Driver {
-    /// Starts the program. Call it within a `LocalSet`. This process exits if the program ends early.
+    /// Starts the driver. Must be called within a `LocalSet`. If the driver exits early, so does this process.
     pub(super) fn start(program: &Path, settings: &ClientSettings) -> io::Result<Rc<Driver>> {
         let mut command = Command::new(program);
         command.args([settings.endpoints.join(","), settings.name.clone(), settings.lease.as_millis().to_string()]);
@@ -46,7 +46,7 @@ impl Driver {
             stdin: RefCell::new(child.stdin.take()),
             child: RefCell::new(child),
             open: RefCell::default(),
-            // Above the numbers of real sessions.
+            // Higher than any real session number.
             session: 1 << 52 | settings.seed >> 12,
             grace: Cell::default(),
         });
@@ -62,7 +62,7 @@ impl Driver {
         Ok(driver)
     }
 
-    /// Passes answers on. Returns why that ended.
+    /// Forwards answers to their callers, and returns the reason when it stops.
     async fn listen(&self, stdout: ChildStdout) -> String {
         let mut lines = BufReader::new(stdout).lines();
         while let Ok(Some(line)) = lines.next_line().await {
@@ -75,14 +75,15 @@ impl Driver {
         "the program ended".to_owned()
     }
 
-    /// Ends the input, and waits for the program.
+    /// Closes the driver's input and waits for it to exit.
     pub(super) fn finish(&self) -> io::Result<()> {
         self.stdin.take();
         let status = self.child.borrow_mut().wait()?;
         if status.success() { Ok(()) } else { Err(io::Error::other(format!("the driver ended with {status}"))) }
     }
 
-    /// Sets the grace period of all later commands. So a use can get that of another user, which no check depends on.
+    /// Sets the grace period for all later commands. An acquisition may therefore end up with another user's grace
+    /// period, but no check depends on that.
     async fn set_grace(&self, id: u64, grace: Duration) -> Result<(), Refused> {
         if self.grace.replace(grace) != grace {
             let [] = self.call(id, format!("grace {id} {}", grace.as_millis()), "set").await?;
@@ -90,12 +91,12 @@ impl Driver {
         Ok(())
     }
 
-    /// Executes a command. Returns the numbers after the expected word of the answer.
+    /// Executes a command, and returns the numbers that follow the expected word in the answer.
     async fn call<const N: usize>(&self, id: u64, command: String, expected: &str) -> Result<[u64; N], Refused> {
         let (asked, answered) = oneshot::channel();
         self.open.borrow_mut().insert(id, asked);
         if let Some(stdin) = self.stdin.borrow_mut().as_mut() {
-            // If the program has ended, the listener notices it.
+            // If the driver has exited, the listener will notice.
             drop(stdin.write_all(format!("{command}\n").as_bytes()));
         }
         let answer = answered.await.unwrap_or_default();
@@ -118,11 +119,11 @@ fn timeout_word(timeout: Option<Duration>) -> String {
 }
 
 impl Library for Driver {
-    /// Id of the command that acquired it.
+    /// Id of the command that acquired the guard or permit.
     type Hold = u64;
 
-    /// The library replaces its sessions without notice, so all of them count as one. That accepts
-    /// one more thing: the same token in two sessions of this client.
+    /// The library replaces its sessions silently, so they all count as one. This weakens the check slightly: it
+    /// accepts the same token in two sessions of this client.
     fn session(&self) -> u64 {
         self.session
     }

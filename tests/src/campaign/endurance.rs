@@ -1,5 +1,4 @@
-//! Faults that a cluster must endure without end: slow disks, slow links, steps of the wall clock
-//! and blocked output.
+//! Faults that a cluster must tolerate indefinitely: slow disks, slow links, wall-clock steps and blocked output.
 
 use std::time::Duration;
 
@@ -14,27 +13,26 @@ use super::network::{HUB, Link, Shape};
 use crate::lab::{Checked, wrong};
 use crate::simulator::dice::MILLION;
 
-/// Shortest and longest delay of a flush, in ms.
+/// Minimum and maximum flush delay, in ms.
 const FLUSH_MS: (u64, u64) = (64, 2000);
-/// Shortest and longest round trip of a slow link, in ms.
+/// Minimum and maximum round-trip time of a slow link, in ms.
 const ROUND_TRIP_MS: (u64, u64) = (128, 1000);
-/// A round lasts at least this many of its slowest flushes or round trips. Short rounds get milder
-/// faults, so that they end soon.
+/// A round lasts at least this many times its slowest flush or round trip. Short rounds get milder faults, so that they
+/// finish quickly.
 const DELAYS_PER_ROUND: u64 = 20;
-/// Smallest and largest step of the wall clock, in seconds.
+/// Minimum and maximum wall-clock step, in seconds.
 const STEP_S: (u64, u64) = (1, 1 << 25);
-/// The same with TLS. A host refuses the certificates if its clock is over a day behind their creation.
+/// The same range with TLS. A host rejects the certificates if its clock is more than a day behind their creation time.
 const STEP_WITH_TLS_S: (u64, u64) = (1, 1 << 11);
-/// Flushes and round trips that a failover, a new session and a grant may take together, in
-/// addition to [`DEADLINE`].
+/// How many flushes and round trips a failover, a new session and a grant may take in total, on top of [`DEADLINE`].
 const FLUSHES_MAX: u32 = 40;
 const ROUND_TRIPS_MAX: u32 = 60;
-/// Lease of the client that checks the service. It is longer than any check.
+/// Lease of the client that checks the service, which outlasts any check.
 const LEASE: Duration = Duration::from_secs(300);
-/// Pause after a failed attempt of this client.
+/// Delay before that client retries.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// Delays of the faults that are active.
+/// The delays caused by the active faults.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Delays {
     pub(super) flush: Duration,
@@ -42,8 +40,8 @@ pub(super) struct Delays {
 }
 
 impl Scene<'_> {
-    /// Injects lasting faults, and perhaps kills or stops the primary. A new client must be granted
-    /// a lock while the faults go on. Returns false if the members were not in sync before.
+    /// Injects lasting faults, and may also kill or stop the primary. A new client must be granted a lock while the
+    /// faults are active. Returns false if the members were not in sync beforehand.
     pub(super) async fn endure(&mut self, lasting: &[Fault], among: &[Fault]) -> Checked<bool> {
         let (true, Some(primary)) = (self.await_sync().await, self.primary().await) else { return Ok(false) };
         let members = self.cluster.listed().len();
@@ -111,7 +109,7 @@ impl Scene<'_> {
                 Ok(vec![Undo::Heal])
             }
             Fault::BlockedOutput => {
-                // The last log line of a removed member is the proof that it may end.
+                // A removed member must be able to log, because its last log line shows that its exit was legitimate.
                 members.retain(|id| !self.asked_about.contains(id));
                 members.iter().try_for_each(|id| self.cluster.block_output(*id))?;
                 Ok(members.into_iter().map(Undo::UnblockOutput).collect())
@@ -127,7 +125,7 @@ impl Scene<'_> {
         }
     }
 
-    /// Delays all links of these members, also those to the driver.
+    /// Delays all of these members' links, including those to the driver.
     fn delay_links(&mut self, members: &[u64]) {
         let Some(network) = self.ground.network() else { return };
         self.delays.round_trip = self.draw_delay(ROUND_TRIP_MS);

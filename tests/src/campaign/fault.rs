@@ -1,4 +1,4 @@
-//! Faults of the campaign, and the shapes of its network partitions.
+//! The campaign's faults, and the shapes of its network partitions.
 
 use clap::ValueEnum;
 use rsm::Durability;
@@ -110,22 +110,22 @@ impl Fault {
         )
     }
 
-    /// Whether no member serves during this fault, and all sessions can survive it.
+    /// Whether there is no active primary during this fault, but all sessions can survive it.
     pub(crate) fn is_outage(self) -> bool {
         matches!(self, Fault::StopAll | Fault::NoMajority)
     }
 
-    /// Whether members pause briefly again and again.
+    /// Whether members suffer repeated short pauses.
     pub(crate) fn is_short_pauses(self) -> bool {
         matches!(self, Fault::ShortPauses | Fault::ShortPausesAll)
     }
 
-    /// Whether the operator replaces the cluster by a restored one.
+    /// Whether the operator replaces the cluster with a restored one.
     pub(crate) fn is_restore(self) -> bool {
         matches!(self, Fault::Restore | Fault::RestoreAlone | Fault::RestoreTwice)
     }
 
-    /// Whether the cluster must serve while this fault goes on.
+    /// Whether the cluster must stay available while this fault is active.
     pub(crate) fn is_lasting(self) -> bool {
         use Fault::*;
         matches!(self, SlowDisk | FarLinks | ClockStep | ClientClockStep | BlockedOutput)
@@ -135,13 +135,13 @@ impl Fault {
     pub(crate) fn goes_with(self, other: Fault) -> bool {
         let excludes = |one: Fault, other: Fault| match one {
             _ if one.is_restore() => true,
-            // A second fault could end views and leases, which these pauses must not do.
+            // A second fault could cause view changes and expired leases, which these pauses must not.
             _ if one.is_short_pauses() => true,
-            // A slow hand-over can time out, and then the member stops while it is the primary.
+            // A slow handover can time out, in which case the member stops while it is still the primary.
             Fault::RollingRestart => matches!(other, Fault::SlowDisk | Fault::FarLinks) || other.is_outage(),
-            // The member list needs a majority, and so does the return of a member without its log.
+            // Changing the member list needs a majority, and so does rejoining after losing a log.
             _ if one.is_outage() => other.is_outage() || other.is_of_stores() || other == Fault::KillHost,
-            // The last log line of a removed member is the proof that it may end.
+            // A removed member must be able to log, because its last log line shows that its exit was legitimate.
             Fault::BlockedOutput if other.is_of_list() => true,
             _ if one.is_of_network() => other.is_of_network(),
             _ if one.is_of_stores() => other.is_of_stores(),
@@ -162,14 +162,13 @@ impl Fault {
         self.is_of_stores() && self != Fault::LostStore
     }
 
-    /// Whether the fault loses a member's log in this mode.
+    /// Whether the fault destroys a member's log in this mode.
     pub(crate) fn forgets(self, mode: Durability) -> bool {
         use Fault::*;
         match mode {
             Durability::Nvm | Durability::FullSs => matches!(self, LostStore | ReplaceMember),
             Durability::Ring => matches!(self, LostStore | ReplaceMember | KillHost),
-            // A member loses its log whenever its process ends. A full disk and a removal also end
-            // it.
+            // A member loses its log whenever its process exits, which a full disk or a removal also causes.
             Durability::EpochSs => {
                 matches!(self, LostStore | ReplaceMember | RemoveMember | Kill | KillPrimary | FullDisk)
             }

@@ -25,14 +25,14 @@ use crate::linearizability::locks::{self, View};
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(200);
 
-/// Reports of all clients.
+/// The reports from all clients.
 #[derive(Debug, Default)]
 pub(crate) struct Book {
     pub(crate) calls: Calls,
     pub(crate) stores: Stores,
-    /// Client of each session.
+    /// The client that owns each session.
     pub(crate) sessions: BTreeMap<u64, u64>,
-    /// What the clients of each language were granted.
+    /// The grants to the clients of each language.
     pub(crate) usage: BTreeMap<&'static str, Usage>,
     /// See [`super::Report::hot_uses`].
     pub(crate) hot_uses: u64,
@@ -49,7 +49,7 @@ impl Books {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds a client's report. Returns the answer if it was a request.
+    /// Records a client's report, and returns the answer if it was a request.
     fn enter(&self, client: u64, language: &'static str, said: &Said) -> Option<ToClient> {
         let mut book = self.open();
         let usage = book.usage.entry(language).or_default();
@@ -78,12 +78,12 @@ impl Books {
         None
     }
 
-    /// Checks the stores and the history, after all clients have ended. Returns the number of
-    /// operations, and whether the search gave up.
+    /// Checks the stores and the history once all clients have exited. Returns the number of operations, and whether
+    /// the search gave up.
     pub(crate) async fn check(&self) -> Checked<(u64, bool)> {
         let history = self.open().calls.end();
         let operations = history.len() as u64;
-        // Other rounds may run on this thread, and the search can take long.
+        // The search can take a long time, and other rounds may be running on this thread.
         let checked = tokio::task::spawn_blocking(move || locks::check(&history, View::Users)).await;
         let book = self.open();
         if let Some(violation) = book.violation.clone().or(book.stores.lost_element()) {
@@ -102,7 +102,7 @@ impl Books {
 pub(crate) struct Crew {
     pub(crate) program: PathBuf,
     pub(crate) endpoints: Vec<String>,
-    /// If there are any, clients use only these ports, through one address.
+    /// If not empty, clients connect only to these ports, through a single address.
     pub(crate) forwarding_ports: Vec<String>,
     pub(crate) lease: Duration,
     pub(crate) locks: u64,
@@ -122,7 +122,7 @@ pub(crate) struct Client {
 }
 
 impl Crew {
-    /// Starts a client in a place. `through` is the command that enters the client's namespace, or empty.
+    /// Starts a client in the given slot. `through` is the command that enters the client's namespace, or empty.
     pub(crate) fn start(&self, number: u64, slot: usize, seed: u64, through: &[String]) -> Checked<Client> {
         let mut words = through.iter().map(Into::into).chain([self.program.clone().into_os_string()]);
         let mut command = Command::new(words.next().unwrap_or_default());
@@ -158,7 +158,7 @@ async fn forward(mut messages: mpsc::UnboundedReceiver<ToClient>, mut stdin: Chi
     }
 }
 
-/// Reads a client's reports until its end. Returns true if it ended as asked.
+/// Reads a client's reports until it exits. Returns true if it exited on request.
 async fn listen(
     number: u64,
     language: &'static str,
@@ -174,7 +174,7 @@ async fn listen(
             return true;
         }
         if let Some(message) = books.enter(number, language, &said) {
-            // The client may have ended.
+            // The client may have exited.
             sender.send(message).ok();
         }
     }
@@ -205,7 +205,7 @@ impl Client {
         self.sender.send(ToClient::Finish).ok();
     }
 
-    /// Waits for the end of the client. [`Client::finish`] must have been called.
+    /// Waits for the client to exit. [`Client::finish`] must have been called.
     pub(crate) async fn ended(self) -> Checked<()> {
         let Client { number, mut child, listener, sender: _sender } = self;
         match tokio::time::timeout(DEADLINE, listener).await {

@@ -8,16 +8,16 @@ use super::space::{Space, entrance, mount_disk, older, suspended, unmount_disk};
 use crate::lab::{Checked, Cluster, Place};
 use crate::simulator::dice::{Dice, MILLION};
 
-/// Largest number of members.
+/// Maximum number of members.
 pub(crate) const MEMBERS_MAX: u8 = 5;
-/// Machines that can be added to the cluster.
+/// Number of spare machines that can be added to the cluster.
 pub(crate) const SPARES: u8 = 2;
-/// Client processes in a round.
+/// Number of client processes in a round.
 pub(crate) const CLIENTS: u8 = 5;
 const FIRST_CLIENT: u8 = 101;
-/// Largest difference in seconds between the uptime of a simulated host and that of this machine.
+/// Maximum difference between a simulated host's uptime and this machine's, in seconds.
 const OLDER_MAX_S: u64 = 10_000_000;
-/// Room for the log of 4 MiB and two snapshots, and for little more.
+/// Enough for the 4 MiB log and two snapshots, with little to spare.
 const DISK_MIB: u64 = 24;
 
 /// Where the members and clients of a campaign run.
@@ -27,15 +27,14 @@ pub enum Ground {
     Namespaces {
         /// What the namespaces support.
         space: Space,
-        /// Network between them.
+        /// The network that connects them.
         network: Network,
     },
     /// All processes share this machine's network.
     Loopback,
 }
 
-/// Disks of a round's members. They must be dropped before the cluster, because its directory
-/// contains them.
+/// The members' disks for one round. Drop them before the cluster, because they are mounted inside its directory.
 #[derive(Debug)]
 pub(crate) struct Disks {
     mounted: Vec<PathBuf>,
@@ -65,7 +64,7 @@ impl Ground {
     /// Creates all nodes of a campaign.
     ///
     /// # Errors
-    /// The system refuses an operation.
+    /// Fails if the operating system rejects an operation.
     pub fn in_namespaces(space: Space, seed: u64) -> Checked<Ground> {
         let clients = FIRST_CLIENT..FIRST_CLIENT + CLIENTS;
         let nodes: Vec<u8> = (1..=MEMBERS_MAX + SPARES).chain(clients).chain([HUB]).collect();
@@ -95,7 +94,7 @@ impl Ground {
         Ok(places)
     }
 
-    /// Start of a member's command line, with new clocks.
+    /// The prefix of a member's command line, which gives it new clocks.
     pub(crate) fn member_entrance(&self, id: u64, dice: &mut Dice) -> Vec<String> {
         let Ground::Namespaces { space, .. } = self else { return Vec::new() };
         let mut through = entrance(&namespace(member_node(id)));
@@ -106,8 +105,8 @@ impl Ground {
         through
     }
 
-    /// Start of a client's command line. The client has the monotonic clock of this machine,
-    /// because its reports contain times of this clock.
+    /// The prefix of a client's command line. The client shares this machine's monotonic clock, because its reports are
+    /// timestamped with it.
     pub(crate) fn client_entrance(&self, slot: usize, dice: &mut Dice) -> Vec<String> {
         let Ground::Namespaces { space, .. } = self else { return Vec::new() };
         let mut through = entrance(&namespace(client_node(slot)));
@@ -118,7 +117,7 @@ impl Ground {
         through
     }
 
-    /// Gives each member a small disk, in two of three rounds.
+    /// Gives each member a small disk, in two out of three rounds.
     pub(crate) fn disks(&self, cluster: &Cluster, dice: &mut Dice) -> Checked<Disks> {
         let drawn = dice.below(3);
         let Ground::Namespaces { space, .. } = self else { return Ok(Disks::none()) };
@@ -141,7 +140,7 @@ impl Disks {
         Disks { mounted: Vec::new(), kind: "directories" }
     }
 
-    /// Whether a member's disk can be filled without filling the disk of this machine.
+    /// Whether a member's disk can be filled without filling this machine's disk.
     pub(crate) fn are_small(&self) -> bool {
         !self.mounted.is_empty()
     }

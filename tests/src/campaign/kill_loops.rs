@@ -1,11 +1,11 @@
-//! The preset "kill loops": instead of random faults, members are killed again and again, each
-//! time after all are in sync.
+//! The "kill loops" preset. Instead of injecting random faults, it kills members repeatedly, waiting each time until
+//! all are back in sync.
 //!
-//! In addition to the checks of every round:
+//! On top of the checks that every round makes:
 //!
 //! - Locks survive a kill with the same session and token (`ledger.rs`).
-//! - Each member logs what it found at its start, how much it replayed and how long it took. These
-//!   figures must fit each other, the mode and the clock ([`Return`]).
+//! - Each member logs what it found at startup, how much it replayed and how long that took. These numbers must be
+//!   consistent with each other, the mode and the clock ([`Return`]).
 
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use super::nemesis::Scene;
 use crate::lab::{Checked, Return, outlives_process, wrong};
 use crate::simulator::dice::MILLION;
 
-/// Grants between two kills.
+/// Number of grants between kills.
 const GRANTS: u64 = 20;
 const POLL: Duration = Duration::from_millis(10);
 
@@ -35,7 +35,7 @@ pub struct KillLoops {
 }
 
 impl Scene<'_> {
-    /// Runs both loops. Returns the reports of the members about their starts.
+    /// Runs both loops, and returns the members' startup reports.
     pub(super) async fn kill_loops(&mut self, loops: KillLoops) -> Checked<Vec<Return>> {
         let all = self.cluster.live();
         let mode = self.cluster.durability();
@@ -59,7 +59,7 @@ impl Scene<'_> {
         Ok(returns)
     }
 
-    /// Kills these members, starts them again, and checks their reports.
+    /// Kills these members, restarts them, and checks their reports.
     async fn restart(&mut self, victims: &[u64]) -> Checked<Vec<Return>> {
         let before = self.cluster.statuses().await;
         self.kill(victims).await?;
@@ -106,7 +106,7 @@ impl Scene<'_> {
     }
 }
 
-/// Describes the starts of members in one line.
+/// Summarises the members' starts in one line.
 pub(super) fn summary(returns: &[Return]) -> String {
     let found = || returns.iter().filter_map(|back| back.found.as_ref());
     format!(

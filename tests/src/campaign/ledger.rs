@@ -1,7 +1,6 @@
 //! A record of what the service has acknowledged.
 //!
-//! When a lock is granted, it is entered here. Another session then looks it up, which returns the
-//! state of the primary.
+//! Each granted lock is recorded here. A second session then looks the lock up, which returns the primary's state.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,7 +9,7 @@ use lock_client::{LockClient, LockGuard, Mode};
 
 use crate::lab::{Checked, Failure};
 
-/// Longer than any outage of a loop.
+/// Longer than any outage in a kill loop.
 const LEASE: Duration = Duration::from_secs(120);
 /// Time within which a healthy service must answer everything.
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -36,7 +35,7 @@ impl Ledger {
         })
     }
 
-    /// Acquires one more lock and holds it over some kills.
+    /// Acquires another lock and holds it across several kills.
     pub(super) async fn take(&mut self) -> Checked<()> {
         self.taken += 1;
         let name = format!("ledger/{}", self.taken);
@@ -47,7 +46,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Checks that the service knows all held locks.
+    /// Checks that the service still knows about every held lock.
     pub(super) async fn is_intact(&self) -> Checked<()> {
         let session = self.keeper.session();
         for guard in &self.kept {

@@ -1,4 +1,4 @@
-//! What the users of a client process need from a client library, and how the Rust client offers it.
+//! The interface that a client process's users need from a client library, and its implementation for the Rust client.
 
 use std::pin::pin;
 use std::time::{Duration, SystemTime};
@@ -23,8 +23,8 @@ pub(super) trait Library {
         limits: WaitLimits,
     ) -> Result<Granted<Self::Hold>, Refused>;
 
-    /// Runs `count` exclusive blocks in a row that read no token, so that the lock becomes hot. A library in
-    /// this process calls `block` in each one that its cache serves, and returns their number.
+    /// Runs `count` consecutive exclusive critical sections that do not read the token, so that the lock becomes hot.
+    /// An in-process library calls `block` in each one that is served from its cache, and returns how many were.
     async fn heat(&self, id: u64, name: &str, count: u64, block: impl AsyncFn(&LockGuard)) -> Result<u64, Refused>;
 
     /// `size` is the limit and the weight.
@@ -43,16 +43,16 @@ pub(super) trait Library {
 
     async fn release(&self, hold: Self::Hold) -> Result<(), Refused>;
 
-    /// Runs an empty job. Returns the begin of its period in ms since 1970.
+    /// Runs an empty job, and returns the start of its period in ms since 1970.
     async fn run_once(&self, id: u64, name: &str, period: Duration) -> Result<u64, Refused>;
 }
 
-/// How long a use waits.
+/// How long an acquisition waits.
 #[derive(Clone, Copy)]
 pub(super) struct WaitLimits {
-    /// Longest wait for the grant. Zero makes the call a try.
+    /// Maximum wait for the grant. With zero, the call only tries once.
     pub(super) timeout: Option<Duration>,
-    /// Outage grace, or zero.
+    /// The grace period for outages, or zero.
     pub(super) grace: Duration,
 }
 
@@ -64,7 +64,7 @@ pub(super) struct Granted<H> {
     pub(super) slot: u32,
 }
 
-/// Why a call had no result.
+/// Why a call failed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum Refused {
     /// A later call may succeed.
@@ -73,7 +73,7 @@ pub(super) enum Refused {
     /// The client needs a new session.
     #[error("the session has ended")]
     SessionEnded,
-    /// The service or the library must not give this answer.
+    /// An answer that the service or the library must never give.
     #[error("{0}")]
     Wrongly(String),
 }
@@ -144,7 +144,7 @@ impl Library for LockClient {
                     block(&answer?).await;
                     cached += 1;
                 }
-                // The client becomes hot only if its users spend most of their time waiting.
+                // A lock only becomes hot if its users spend most of their time waiting.
                 None => drop(acquire.await?),
             }
         }

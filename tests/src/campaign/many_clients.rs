@@ -1,7 +1,7 @@
 //! Many clients, each with its own connection and its own lock.
 //!
-//! They fill the main thread of the primary, so that later clients get a network thread. With TLS they
-//! also want more locks than their quota allows, and must never have more.
+//! They use up the primary's main-thread connections, so that later clients are assigned to a network thread. With TLS
+//! they also request more locks than their quota allows, and must never exceed it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,11 +14,11 @@ use tokio::time::{Instant, sleep};
 use super::fleet::{Books, DEADLINE};
 use crate::lab::{Checked, Cluster, Failure};
 
-/// More clients than the 12 connections that the main thread of a member takes.
+/// More than the 12 connections that a member's main thread handles.
 const CLIENTS: usize = 14;
-/// Lock entries of all these clients together.
+/// The limit on lock entries for all these clients combined.
 pub(super) const QUOTA: usize = 5;
-/// Time for which a client holds its lock, and then pauses.
+/// How long a client holds its lock, and how long it then pauses.
 const PAUSE: Duration = Duration::from_millis(400);
 
 /// The running clients.
@@ -35,7 +35,7 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    /// Clients that have had an answer to an acquire.
+    /// The clients that have received an answer to an acquire.
     answered: BTreeSet<usize>,
     guards: BTreeMap<usize, LockGuard>,
     refusals: u64,
@@ -43,7 +43,8 @@ struct State {
 }
 
 impl ManyClients {
-    /// Returns when each client has its lock or was refused. None releases before, so the quota is reached.
+    /// Returns once every client has been granted its lock or rejected. No client releases its lock before then, so the
+    /// quota is reached.
     pub(super) async fn gather(cluster: &Cluster, books: Books) -> Checked<ManyClients> {
         let builder = cluster.client_with_quota()?.name("crowd").no_cache();
         let shared = Arc::new(Shared { has_quota: cluster.tls().is_some(), books, state: Mutex::default() });
@@ -58,7 +59,7 @@ impl ManyClients {
         Ok(ManyClients { shared, tasks })
     }
 
-    /// Closes all sessions. Returns how many acquires the quota has refused.
+    /// Closes all sessions, and returns how many acquires were rejected by the quota.
     pub(super) async fn end(self) -> Checked<u64> {
         self.shared.state().is_ending = true;
         let ended = tokio::time::timeout(DEADLINE, self.tasks.join_all()).await;
@@ -76,7 +77,7 @@ impl Shared {
         self.state().answered.len() == CLIENTS
     }
 
-    /// Opens one session after the other.
+    /// Opens one session after another.
     async fn live(self: Arc<Self>, builder: Builder, number: usize) {
         while !self.state().is_ending {
             let Ok(client) = builder.clone().connect().await else {
@@ -87,7 +88,7 @@ impl Shared {
                 self.books.open().violation.get_or_insert(violation);
             }
             self.state().guards.remove(&number);
-            // Without a confirmation, the session ends with its lease.
+            // If the close is not confirmed, the session ends when its lease expires.
             drop(client.close().await);
         }
     }

@@ -1,9 +1,8 @@
-//! Injects the faults: each step starts one or two, waits, and ends them.
+//! Injects the faults. Each step starts one or two, waits, and then undoes them.
 //!
-//! A step stays within what the service tolerates. It takes a store from a member only while all
-//! members are in sync, because three members do not survive the loss of two stores. Only one fault
-//! at a time concerns the member list or a store. Which faults lose a store depends on the
-//! durability mode (see [`Fault::forgets`]).
+//! A step never exceeds what the service tolerates. It only destroys a member's store while all members are in sync,
+//! because a three-member cluster cannot survive losing two stores. At most one fault at a time affects the member list
+//! or a store. Which faults destroy a store depends on the durability mode (see [`Fault::forgets`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -25,15 +24,15 @@ use super::operator::{Errand, farewell};
 use crate::lab::{Blow, Checked, Cluster, Failure, Hosts, monotonic};
 use crate::simulator::dice::{Dice, MILLION};
 
-/// Shortest and longest time in ms between two changes of a flapping link.
+/// Minimum and maximum time between state changes of a flapping link, in ms.
 const FLAP_MS: (u64, u64) = (50, 500);
-/// Longest wait for each condition of a rolling restart.
+/// Maximum wait for each condition in a rolling restart.
 const BACK_MAX: Duration = Duration::from_secs(3);
 pub(super) const POLL: Duration = Duration::from_millis(50);
 /// Smallest cluster in which a member may lose its store.
 const MEMBERS_MIN: usize = 3;
 
-/// How to end a fault.
+/// How to undo a fault.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Undo {
     Heal,
@@ -46,17 +45,17 @@ pub(super) enum Undo {
     UnblockOutput(u64),
 }
 
-/// Cluster and clients of a round, and the faults so far.
+/// A round's cluster and clients, and the faults injected so far.
 #[derive(Debug)]
 pub(crate) struct Scene<'a> {
     pub(crate) ground: &'a Ground,
     // Dropped before the cluster, whose directory contains the disks.
     pub(crate) disks: Disks,
     pub(crate) cluster: Cluster,
-    /// Faults of each node's host.
+    /// The faults on each node's host.
     pub(super) hosts: Hosts,
     pub(super) delays: Delays,
-    /// Number of passed checks that a new client is served.
+    /// How many times the check that a new client is served has passed.
     pub(super) endured: u64,
     /// Planned duration of the faults.
     pub(super) time: Duration,
@@ -64,26 +63,26 @@ pub(crate) struct Scene<'a> {
     pub(crate) clients: Vec<Client>,
     pub(crate) dice: Dice,
     pub(crate) faults: BTreeMap<Fault, u64>,
-    /// Everything that happened in the round. Stored if the round fails.
+    /// Everything that happened in the round, which is saved if the round fails.
     pub(crate) log: Vec<String>,
     pub(crate) verbose: bool,
     pub(crate) began: Instant,
     next_client: u64,
     pub(super) stopped: BTreeSet<u64>,
-    /// Members whose disk was full. They may end by themselves.
+    /// Members whose disk has been full, and which are therefore allowed to exit.
     pub(crate) starved: BTreeSet<u64>,
-    /// Members whose disk is full and that would lose their log if they end.
+    /// Members whose disk is full and that would lose their log if they exited.
     full: BTreeSet<u64>,
     flapping: Option<Shape>,
-    /// Change of the member list that is under way.
+    /// The member list change in progress.
     pub(super) errand: Option<Errand>,
     /// Members whose addition, removal or replacement was requested.
     pub(super) asked_about: BTreeSet<u64>,
-    /// Members whose store was in sync once. If such a member is removed, it learns this and ends.
+    /// Members whose store has been in sync at some point. If such a member is removed, it finds out and exits.
     pub(super) joined: BTreeSet<u64>,
-    /// Members that ended because the view with this number does not list their store.
+    /// Members that exited because the view with this number does not list their store.
     pub(super) dismissed: BTreeMap<u64, u64>,
-    /// Number of changes of the member list.
+    /// Number of member list changes.
     pub(super) changes: u64,
     /// Number of member starts, each with new clocks.
     pub(super) starts: u64,
@@ -127,7 +126,7 @@ impl<'a> Scene<'a> {
         }
     }
 
-    /// Starts a client in this place.
+    /// Starts a client in this slot.
     pub(crate) fn start_client(&mut self, slot: usize) -> Checked<Client> {
         let number = self.next_client;
         let seed = self.dice.number();
@@ -136,7 +135,7 @@ impl<'a> Scene<'a> {
         self.crew.start(number, slot, seed, &through)
     }
 
-    /// Start of a command line that runs a program on the host of the client in this place.
+    /// The command-line prefix that runs a command on the host of the client in this slot.
     pub(super) fn client_entrance(&mut self, slot: usize) -> Checked<Vec<String>> {
         let mut through = self.ground.client_entrance(slot, &mut self.dice);
         through.extend(self.hosts.entrance(client_node(slot))?);
@@ -144,7 +143,7 @@ impl<'a> Scene<'a> {
         Ok(through)
     }
 
-    /// Injects one or two of these faults, waits, and ends them.
+    /// Injects one or two of these faults, waits, and then undoes them.
     pub(crate) async fn step(&mut self, among: &[Fault]) -> Checked<()> {
         let members = self.cluster.listed().len();
         let mode = self.cluster.durability();
@@ -168,7 +167,7 @@ impl<'a> Scene<'a> {
             }
         }
         let mut undone = self.strike(first).await?;
-        // Changes of the member list are more often combined with another fault.
+        // Member list changes are combined with another fault more often.
         let share = if first.is_of_list() { MILLION / 3 * 2 } else { MILLION / 3 };
         if self.dice.chance(share) && !others.is_empty() {
             let second = *self.dice.pick(&others);
@@ -280,7 +279,7 @@ impl<'a> Scene<'a> {
         Ok(undo)
     }
 
-    /// File that fills this member's disk.
+    /// The file used to fill this member's disk.
     fn filler(&self, id: u64) -> PathBuf {
         self.cluster.disk(id).join("filler")
     }
@@ -321,8 +320,8 @@ impl<'a> Scene<'a> {
 
     async fn roll(&mut self) -> Checked<Vec<Undo>> {
         for id in self.cluster.live() {
-            // A member cannot hand over before it serves. A member that does not serve within
-            // `BACK_MAX`, for example because it is isolated, is not restarted.
+            // A member cannot hand over until it is active, so skip any member that is not active within `BACK_MAX`,
+            // for example because it is isolated.
             let is_member = self.cluster.listed().contains(&id) && !self.stopped.contains(&id);
             if !is_member || !self.is_back(id).await || !self.may_rest().await {
                 continue;
@@ -339,8 +338,8 @@ impl<'a> Scene<'a> {
         Ok(Vec::new())
     }
 
-    /// Waits until one more member may be stopped cleanly. If logs are not durable, the other
-    /// members must have its data. Returns false if this takes longer than `BACK_MAX`.
+    /// Waits until it is safe to stop one more member cleanly. If logs are not durable, the other members must have a
+    /// copy of its data. Returns false if this takes longer than `BACK_MAX`.
     async fn may_rest(&self) -> bool {
         let mode = self.cluster.durability();
         if !mode.is_volatile() {
@@ -357,7 +356,7 @@ impl<'a> Scene<'a> {
         false
     }
 
-    /// Whether one member may lose its store: all others have theirs and will not lose it soon.
+    /// Whether it is safe for one member to lose its store: all the others have theirs and are not about to lose them.
     pub(super) async fn may_forget(&self) -> bool {
         self.cluster.listed().len() >= MEMBERS_MIN && self.full.is_empty() && self.all_in_sync().await
     }
@@ -416,7 +415,7 @@ impl<'a> Scene<'a> {
         }
     }
 
-    /// Handles members that ended by themselves.
+    /// Handles members that exited on their own.
     pub(super) fn take_in_ends(&mut self) -> Checked<()> {
         for id in self.cluster.live() {
             if let Some(status) = self.cluster.has_ended(id) {
@@ -426,8 +425,7 @@ impl<'a> Scene<'a> {
         Ok(())
     }
 
-    /// Restarts members with a full disk and accepts the end of removed members. Any other end is a
-    /// violation.
+    /// Restarts members whose disk was full, and accepts the exit of removed members. Any other exit is a violation.
     fn explain_end(&mut self, id: u64, status: ExitStatus) -> Checked<()> {
         let log = std::fs::read_to_string(self.cluster.log(id))?;
         if let Some(view) = farewell(&log).filter(|_| self.asked_about.contains(&id)) {
@@ -450,7 +448,7 @@ impl<'a> Scene<'a> {
         self.cluster.launch(id)
     }
 
-    /// Latest view that a member reports.
+    /// The latest view that any member reports.
     pub(super) async fn latest_view(&self) -> Option<ViewSummary> {
         let statuses = self.cluster.statuses().await;
         statuses.into_values().filter_map(|status| status.view).max_by_key(|view| view.id)
@@ -462,7 +460,7 @@ impl<'a> Scene<'a> {
         self.cluster.live().contains(&latest.primary).then_some(latest.primary).filter(|id| !self.stopped.contains(id))
     }
 
-    /// Whether exactly the listed members are in sync in one view, and no change is under way.
+    /// Whether exactly the listed members are in sync in one view, with no change in progress.
     pub(super) async fn all_in_sync(&self) -> bool {
         let listed = self.cluster.listed();
         let statuses = self.cluster.statuses().await;

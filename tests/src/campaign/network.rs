@@ -1,10 +1,9 @@
-//! The network between members and clients: a switch in this process that controls each link in
-//! each direction.
+//! The network between members and clients: an in-process switch that controls each direction of each link.
 //!
-//! It replaces the kernel's own tools for packet loss and delay, which many machines lack and which
-//! need a process for each change. Each node's only interface is a TUN device whose other end is in
-//! this process. TCP repairs lost, duplicated and reordered packets as on any network. Servers
-//! notice only when bytes arrive and when connections end.
+//! It replaces the kernel's tools for packet loss and delay, which many machines lack and which require spawning a
+//! process for every change. Each node's only interface is a TUN device whose other end is in this process. As on any
+//! network, TCP recovers from lost, duplicated and reordered packets, so servers only notice when bytes arrive and when
+//! connections close.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -19,20 +18,20 @@ use super::space::house;
 use crate::lab::{Checked, Failure};
 use crate::simulator::dice::{Dice, MILLION};
 
-/// Node of the driver. It can always reach all members.
+/// The driver's node, which can always reach all members.
 pub(crate) const HUB: u8 = 254;
-/// Largest number of packets in flight on a link. Further packets are dropped.
+/// Maximum number of packets in flight on a link. Further packets are dropped.
 const QUEUE_MAX: u32 = 500;
 /// Delay in ms of a reordered or duplicated packet.
 const HELD_BACK_MS: (u64, u64) = (1, 30);
 const NODES: usize = 256;
-/// Larger than any packet of an interface with an MTU of 1500 bytes.
+/// Larger than any packet on an interface with an MTU of 1500 bytes.
 const PACKET_BYTES: usize = 2048;
 
 /// One direction of a link. The default has no faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Link {
-    /// Nothing passes.
+    /// Whether all packets are dropped.
     pub(crate) cut: bool,
     /// Lost packets per million.
     pub(crate) loss: u64,
@@ -40,7 +39,7 @@ pub(crate) struct Link {
     pub(crate) duplicated: u64,
     /// Reordered packets per million.
     pub(crate) reordered: u64,
-    /// Shortest and longest delay in ms.
+    /// Minimum and maximum delay, in ms.
     pub(crate) delay_ms: (u64, u64),
     /// Bytes per second, or 0 for no limit.
     pub(crate) rate: u64,
@@ -49,7 +48,7 @@ pub(crate) struct Link {
 /// Packet counters.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Traffic {
-    /// Passed on.
+    /// Forwarded packets.
     pub(crate) passed: u64,
     pub(crate) dropped: u64,
     /// Duplicated packets.
@@ -196,8 +195,7 @@ impl Network {
         }
     }
 
-    /// Arrival times of a packet and of its duplicate. `None` if the packet is lost or not
-    /// duplicated.
+    /// Arrival times of a packet and of its duplicate, or `None` if the packet is lost or not duplicated, respectively.
     fn due(&self, from: u8, to: u8, len: usize, dice: &mut Dice) -> (Option<Instant>, Option<Instant>) {
         let now = Instant::now();
         let mut wires = self.wires();
@@ -223,7 +221,7 @@ impl Network {
         let mut wires = self.wires();
         let wire = &mut wires[at(from, to)];
         wire.under_way -= 1;
-        // A packet on a cut link does not arrive. A full interface drops packets, as real ones do.
+        // A packet on a cut link never arrives, and a full interface drops packets, as real ones do.
         let passed = !wire.link.cut && port.try_send(packet).is_ok();
         let counter = if passed { &self.0.passed } else { &self.0.dropped };
         counter.fetch_add(1, Ordering::Relaxed);
@@ -234,7 +232,7 @@ fn at(from: u8, to: u8) -> usize {
     usize::from(from) * NODES + usize::from(to)
 }
 
-/// Destination node of an IPv4 packet. Other packets have none.
+/// The destination node of an IPv4 packet, or `None` for any other packet.
 fn destination(packet: &[u8]) -> Option<u8> {
     let first = packet.first()?;
     let address = packet.get(16..20)?;

@@ -1,19 +1,16 @@
-//! The operator: adds, removes and replaces members during other faults.
+//! The operator, which adds, removes and replaces members while other faults are active.
 //!
-//! A store that was in sync once is emptied only in two cases:
+//! A store that has ever been in sync is emptied in only two cases:
 //!
-//! - The store is to be lost, and all members are in sync.
-//! - Its member ended because a view does not list this store, and a listed member serves in that
-//!   view or a later one. Before that, the store may hold a vote that other members need, so the
-//!   member is started again.
+//! - A fault is meant to destroy the store, and all members are in sync.
+//! - Its member exited because a view does not list this store, and a listed member is active in that view or a later
+//!   one. Until then, the store may hold a vote that other members need, so the member is restarted instead.
 //!
-//! In the mode `epoch-ss`, a removed member loses its log when its process ends. There, a removal
-//! counts as the loss of a store.
+//! In `epoch-ss` mode, a removed member loses its log when its process exits, so a removal counts as losing a store.
 //!
-//! Apart from a full disk, a member may end by itself only if its last log line says that a view
-//! does not list its store ([`farewell`]), and if a change of this member was requested. The
-//! current list is read from the members, because a change may have been made even if its request
-//! was not answered.
+//! Unless its disk is full, a member may exit on its own only if its last log line says that a view does not list its
+//! store ([`farewell`]), and a change to this member was requested. The current list is read from the members, because
+//! a change can take effect even if its request was never answered.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -28,16 +25,16 @@ use super::nemesis::Scene;
 use crate::lab::{Checked, Failure};
 use crate::simulator::dice::MILLION;
 
-/// Pause between two rounds of questions to all members.
+/// Interval between rounds of requests to all members.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Timeout for one member's answer.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// A healthy cluster makes a change within this time or refuses it for good.
+/// Within this time, a healthy cluster either makes a change or rejects it for good.
 const GRACE: Duration = Duration::from_secs(5);
 /// Smallest cluster in which a member may be replaced.
 const WHOLE_MIN: usize = 3;
 
-/// A change of the member list that is requested until it is made.
+/// A member list change that is retried until it takes effect.
 #[derive(Debug)]
 pub(crate) struct Errand {
     change: MemberChange,
@@ -57,7 +54,7 @@ impl Drop for Errand {
     }
 }
 
-/// Requests a change until it is made. Returns the view that contains it.
+/// Retries a change until it takes effect, and returns the view that contains it.
 pub(super) async fn ask(endpoints: Vec<String>, tls: Option<Tls>, change: MemberChange) -> u64 {
     loop {
         for endpoint in &endpoints {
@@ -78,7 +75,7 @@ pub(super) async fn ask(endpoints: Vec<String>, tls: Option<Tls>, change: Member
     }
 }
 
-/// Whether the list proves that the change was made. It never proves a replacement or a promotion.
+/// Whether the member list proves that the change was made. It can never prove a replacement or a promotion.
 fn is_made(change: &MemberChange, listed: &BTreeSet<u64>) -> bool {
     match change {
         MemberChange::Add { member, .. } => listed.contains(member),
@@ -154,7 +151,7 @@ impl Scene<'_> {
         }
     }
 
-    /// Members that can be added. Fewer than half may be witnesses.
+    /// The members that can be added. Fewer than half of a cluster's members may be witnesses.
     fn spares(&self) -> Vec<u64> {
         let listed = self.cluster.listed();
         let places = self.cluster.places();
@@ -164,9 +161,9 @@ impl Scene<'_> {
         places.keys().copied().filter(|id| !listed.contains(id) && !live.contains(id) && fits(id)).collect()
     }
 
-    /// Waits until the requested change is made or given up, and until exactly the listed members
-    /// run. The other faults must be over. Without a change it returns at once, so that the next
-    /// fault meets members that are still busy.
+    /// Waits until the requested change has been made or abandoned, and exactly the listed members are running. All
+    /// other faults must be over. If no change was requested, it returns immediately, so that the next fault hits
+    /// members that are still busy.
     pub(super) async fn conclude(&mut self) -> Checked<()> {
         if self.errand.is_none() && self.dismissed.is_empty() {
             return Ok(());
@@ -198,7 +195,7 @@ impl Scene<'_> {
         }
     }
 
-    /// Starts listed members that do not run, and waits for the end of removed ones.
+    /// Starts listed members that are not running, and waits for removed ones to exit.
     async fn follow_list(&mut self) -> Checked<()> {
         let until = Instant::now() + DEADLINE;
         loop {
@@ -225,11 +222,10 @@ impl Scene<'_> {
         }
     }
 
-    /// The latest view, if all running members report one and a member serves in it.
+    /// The latest view, provided that all running members report a view and some member is active in the latest.
     async fn served_list(&mut self) -> Option<ViewSummary> {
         let statuses = self.cluster.statuses().await;
-        // A member reports the role of its own store, even if the list has another store for its
-        // number.
+        // A member reports the role of its own store, even if the list has a different store under its id.
         for (id, status) in &statuses {
             match status.role {
                 Role::Unlisted => _ = self.joined.remove(id), // it lost its memory, so it waits and does not end
@@ -243,8 +239,8 @@ impl Scene<'_> {
         views.max_by_key(|view| view.id).filter(|view| all_answer && Some(view.id) == latest).cloned()
     }
 
-    /// Empties the stores of removed members if a member serves in the view that does not list
-    /// them, or in a later one. Otherwise starts these members again.
+    /// Empties the stores of removed members if some member is active in the view that no longer lists them, or in a
+    /// later one. Otherwise, restarts those members.
     fn clear_away(&mut self, served: Option<u64>) -> Checked<()> {
         for (id, gone_in) in std::mem::take(&mut self.dismissed) {
             if served.is_some_and(|view| view >= gone_in) {

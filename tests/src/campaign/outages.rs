@@ -1,4 +1,4 @@
-//! Faults that leave clients without a renewal for longer than their lease.
+//! Faults that prevent clients from renewing for longer than their lease.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use super::fault::Fault;
 use super::nemesis::{Scene, Undo};
 use crate::lab::Checked;
 
-/// A round of at least this length begins with an outage, so that each longer run has suspended guards.
+/// A round of at least this length starts with an outage, so that every longer run exercises suspended guards.
 const ROUND_MIN: Duration = Duration::from_secs(20);
 
 impl Scene<'_> {
-    /// Makes the first step of a round an outage, if the round is long enough and may have one.
+    /// Makes the round's first step an outage, if the round is long enough and allows outages.
     pub(super) async fn begin_with_outage(&mut self, among: &[Fault]) -> Checked<()> {
         let outages: Vec<Fault> = among.iter().copied().filter(|fault| fault.is_outage()).collect();
         if self.time >= ROUND_MIN { self.step(&outages).await } else { Ok(()) }
@@ -38,7 +38,7 @@ impl Scene<'_> {
         Ok(running.into_iter().map(Undo::Continue).collect())
     }
 
-    /// A time in ms that outlasts the leases of all clients and commands.
+    /// A duration in ms that outlasts the leases of all clients and commands.
     pub(super) fn outage_ms(&mut self) -> u64 {
         let lease_ms = self.crew.lease.max(LEASE_MIN).as_millis() as u64;
         self.dice.between((lease_ms, lease_ms * 2))

@@ -1,4 +1,4 @@
-//! The second check of a history, by the program of `tests/porcupine`. It shares no code with our checker.
+//! A second check of a history, using the binary built from `tests/porcupine`, which shares no code with our checker.
 
 use std::path::Path;
 
@@ -7,13 +7,13 @@ use tokio::process::Command;
 use crate::lab::{Checked, Failure};
 use crate::linearizability::locks::History;
 
-/// Exit status of the program if its search took too long.
+/// Porcupine's exit status if its search took too long.
 const UNDECIDED: i32 = 3;
 
 /// Returns the verdict: "linearizable" or "undecided".
 ///
 /// # Errors
-/// The program refuses the history, or cannot check it.
+/// Fails if Porcupine rejects the history or cannot check it.
 pub(super) async fn check(program: &Path, history: &History) -> Checked<&'static str> {
     let mut file = tempfile::NamedTempFile::new()?;
     history.write(&mut file)?;

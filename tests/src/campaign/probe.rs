@@ -1,4 +1,4 @@
-//! A client without faults of its own. It measures for how long the cluster does not serve.
+//! A client that suffers no faults itself, and measures how long the cluster is unavailable.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,11 +8,11 @@ use lock_client::{AcquireError, Builder, Mode};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-/// Pause between two locks.
+/// Delay between acquisitions.
 const PAUSE: Duration = Duration::from_millis(20);
-/// Timeout of one attempt, which then counts as not served.
+/// Timeout for one attempt, after which it counts as not served.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// Long enough to survive most faults of a campaign.
+/// Long enough to survive most of a campaign's faults.
 pub(super) const LEASE: Duration = Duration::from_secs(30);
 
 #[derive(Debug)]
@@ -28,7 +28,7 @@ struct Gap {
     longest: Duration,
 }
 
-/// Acquires new locks that no other client wants. Each needs a commit.
+/// Keeps acquiring new, uncontended locks, each of which needs a commit.
 #[derive(Debug)]
 pub(crate) struct Probe {
     served: Arc<Served>,
@@ -43,12 +43,12 @@ impl Probe {
         Probe { served, task }
     }
 
-    /// Number of acquired locks so far.
+    /// Number of locks acquired so far.
     pub(crate) fn count(&self) -> u64 {
         self.served.count.load(Ordering::Relaxed)
     }
 
-    /// Stops the probe. Returns the longest time without service.
+    /// Stops the probe, and returns the longest period without service.
     pub(crate) async fn end(self) -> Duration {
         self.served.stop.store(true, Ordering::Relaxed);
         drop(self.task.await);
@@ -62,7 +62,7 @@ impl Served {
         let goes_on = || !self.stop.load(Ordering::Relaxed);
         let mut number = 0_u64;
         while goes_on() {
-            // The cache holds one lock, so each new lock releases another.
+            // The cache holds only one lock, so acquiring a new lock releases the previous one.
             let builder = builder.clone().name("probe").lease(lease).cache(1, LEASE);
             let Ok(client) = builder.connect_timeout(TIMEOUT).connect().await else { continue };
             while goes_on() {
@@ -75,7 +75,7 @@ impl Served {
                 self.note();
                 sleep(PAUSE).await;
             }
-            // Without a confirmation, the session ends with its lease.
+            // If the close is not confirmed, the session ends when its lease expires.
             drop(client.close().await);
         }
     }

@@ -1,4 +1,4 @@
-//! The report of a campaign.
+//! The campaign report.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -9,7 +9,7 @@ use super::fault::Fault;
 use super::kill_loops::summary;
 use crate::lab::Return;
 
-/// What the clients of one language were granted.
+/// The grants to the clients of one language.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Usage {
     /// Granted locks.
@@ -18,20 +18,20 @@ pub struct Usage {
     pub permits: u64,
     /// Started jobs.
     pub starts: u64,
-    /// Guards and permits that were suspended, and then valid again.
+    /// Guards and permits that were suspended and then became valid again.
     pub resumed: u64,
     /// Guards and permits that were invalid, and could not be confirmed.
     pub lost: u64,
 }
 
-/// What happened to the commands of `lockctl run`.
+/// What happened to the commands run under `lockctl run`.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Runs {
     /// Started commands.
     pub started: u64,
-    /// Commands that were paused and continued, and then succeeded.
+    /// Commands that were paused and resumed, and then succeeded.
     pub resumed: u64,
-    /// Commands that `lockctl` has ended.
+    /// Commands that `lockctl` terminated.
     pub lost: u64,
 }
 
@@ -47,7 +47,7 @@ impl Add for Runs {
     }
 }
 
-/// Figures of one round or of all.
+/// Statistics for one round, or for all rounds.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     /// Number of rounds.
@@ -58,25 +58,25 @@ pub struct Report {
     pub with_tls: u64,
     /// Rounds with network threads.
     pub with_threads: u64,
-    /// Acquires that a quota refused.
+    /// Acquires rejected by a quota.
     pub beyond_quota: u64,
-    /// Takes and extensions of reservations that got a promise.
+    /// Reservation requests and extensions that received a guarantee.
     pub promises: u64,
     /// Grants to the borrowers of reservations.
     pub borrowings: u64,
-    /// Uses of a hot lock that Rust clients served from their cache.
+    /// Hot-lock acquisitions that Rust clients served from their cache.
     pub hot_uses: u64,
-    /// Number of times that each fault was injected.
+    /// How many times each fault was injected.
     pub faults: BTreeMap<Fault, u64>,
     /// Operations in the checked histories.
     pub operations: u64,
-    /// Acquires of all users.
+    /// Acquire calls by all users.
     pub calls: u64,
     /// Granted acquires.
     pub grants: u64,
     /// Grants by language.
     pub usage: BTreeMap<&'static str, Usage>,
-    /// Commands of `lockctl run`.
+    /// Commands run under `lockctl run`.
     pub runs: Runs,
     /// Locks that the probe acquired.
     pub probed: u64,
@@ -86,15 +86,15 @@ pub struct Report {
     pub sessions: u64,
     /// Rounds whose history was too long for the search.
     pub undecided: u64,
-    /// Rounds by the verdict of Porcupine.
+    /// Rounds, by Porcupine's verdict.
     pub porcupine: BTreeMap<&'static str, u64>,
     /// Writes that the stores accepted.
     pub written: u64,
-    /// Requests that the stores refused because their grant had ended.
+    /// Requests that the stores rejected because their grant had ended.
     pub refused: u64,
     /// Number of views.
     pub views: u64,
-    /// Packets that the switch passed on.
+    /// Packets that the switch forwarded.
     pub passed: u64,
     /// Packets that it dropped.
     pub dropped: u64,
@@ -102,11 +102,11 @@ pub struct Report {
     pub duplicated: u64,
     /// Packets that it delayed.
     pub reordered: u64,
-    /// Changes of the member list.
+    /// Member list changes.
     pub changes: u64,
     /// Member starts.
     pub starts: u64,
-    /// Reports of the members about their starts in kill loops.
+    /// The members' startup reports from kill loops.
     pub returns: Vec<Return>,
     /// Longest time without service, as seen by the probe.
     pub longest_gap: Duration,
@@ -115,7 +115,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Adds the figures of another round.
+    /// Adds another round's statistics.
     pub fn add(&mut self, other: &Report) {
         self.rounds += other.rounds;
         for (mode, count) in &other.modes {

@@ -1,6 +1,6 @@
-//! Callers that take, extend, borrow and free reservations, and rivals in ordinary sessions (L41 to L44).
+//! Callers that take, extend, borrow and free reservations, competing with ordinary sessions (L41 to L44).
 //!
-//! Each use of a lock has a new holder. The callers run in the driver, so their times are from one clock.
+//! Each acquisition uses a new holder. The callers run in the driver, so all their timestamps come from the same clock.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,15 +18,15 @@ use crate::simulator::dice::Dice;
 
 const CALLERS: usize = 3;
 const NAMES: [&str; 2] = ["reserved/0", "reserved/1"];
-/// Range of the terms in ms, and the lease of the sessions. The wait after a restore covers both.
+/// The range of reservation durations in ms, and the sessions' lease. The waiting period after a restore covers both.
 const TERM_MS: (u64, u64) = (1_000, 3_000);
 const LEASE: Duration = Duration::from_secs(2);
-/// Longest wait for a connection or a lock.
+/// Timeout for a connection or a lock.
 const WAIT: Duration = Duration::from_secs(3);
-/// Time between two calls.
+/// Delay between calls.
 const PAUSE: Duration = Duration::from_millis(150);
 
-/// A fault or a rival has ended a use.
+/// A fault or a competitor cut an acquisition short.
 type Interrupted = Box<dyn std::error::Error + Send + Sync>;
 
 /// The running callers.
@@ -74,8 +74,8 @@ impl Reservers {
         Reservers { shared, tasks }
     }
 
-    /// Waits until each lock has been reserved again, ends the callers, and checks all promises. Returns the number of
-    /// the reservations' promises, and that of the borrowers' grants.
+    /// Waits until every lock has been reserved again, stops the callers, and checks all guarantees. Returns the number
+    /// of guarantees given to reservations, and the number of grants to borrowers.
     pub(super) async fn end(self) -> Checked<(u64, u64)> {
         let healed = Instant::now();
         let is_served = |name: &&str| {
@@ -98,7 +98,8 @@ impl Reservers {
     }
 }
 
-/// Asks a restored cluster for a free lock during its wait (L44). The callers reach that cluster too late for this.
+/// Asks a restored cluster for a free lock during its waiting period (L44). The regular callers reach that cluster too
+/// late to test this.
 pub(super) async fn nothing_is_reserved_until(builder: Builder, end: Instant) -> Checked<()> {
     let name = LockName::new("reserved/early").expect("a short text");
     let call = ReservationCall::Take(Box::new(Take::new(vec![name], "early", Term::Ms(TERM_MS.0))));
@@ -111,12 +112,12 @@ pub(super) async fn nothing_is_reserved_until(builder: Builder, end: Instant) ->
     }
 }
 
-/// `promises` are in the order of their answers.
+/// `guarantees` must be in the order in which they were answered.
 fn check(promises: &[Promise]) -> Result<(), String> {
     for (index, later) in promises.iter().enumerate() {
         for earlier in promises[..index].iter().filter(|it| it.name == later.name) {
             let is_ordered = earlier.answered < later.sent;
-            // A late answer can report a grant that had ended before the earlier answer.
+            // A late answer can report a grant that had already ended before the earlier answer.
             let is_granted_later = later.token >= earlier.token || later.answered < later.until;
             if earlier.holder != later.holder && is_granted_later && later.answered < earlier.until {
                 return Err(format!("a lock is promised to two holders at once: {earlier:?} and {later:?}"));
@@ -136,7 +137,7 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Connects again after each error, because a restore replaces the cluster.
+    /// Reconnects after every error, because a restore replaces the cluster.
     async fn live(self: Arc<Self>, mut dice: Dice) {
         while !self.state().is_ending {
             if let Ok(operator) = self.builder.clone().connect_operator().await {
@@ -169,11 +170,11 @@ impl Shared {
                 _ => _ = self.ask(operator, &take, ReservationCall::Extend { id, term: take.term }).await?,
             }
         }
-        // The other reservations end with their terms.
+        // The remaining reservations are left to expire.
         if dice.chance(800_000) {
             self.stop_relying(&take, Source::Reservation);
             operator.reservation_call(ReservationCall::Free { id }).await?;
-            // Another holder can have the lock when this repetition arrives.
+            // Another holder may have the lock by the time this repeated request arrives.
             sleep(PAUSE).await;
             operator.reservation_call(ReservationCall::Free { id }).await?;
         }
@@ -196,7 +197,7 @@ impl Shared {
         let acquire = client.acquire_timeout(take.names[0].as_str(), Mode::Exclusive, WAIT);
         let answer = client.reserve_after(take, async { acquire.await.map_err(Interrupted::from) }).await;
         let id = answer.map(|(answer, sent)| self.note_answer(take, sent.into(), answer));
-        // Without a confirmation, the session ends with its lease.
+        // If the close is not confirmed, the session ends when its lease expires.
         drop(client.close().await);
         id
     }

@@ -1,7 +1,7 @@
 //! The operator restores the cluster while other hosts still have its data.
 //!
-//! The clients keep running, so the round's checks find a lock with a holder in each of two clusters. Each event lasts
-//! for longer than the restored cluster's wait, and ends with one cluster that has all members.
+//! The clients keep running, so the round's checks would detect a lock that is held in two clusters at once. Each event
+//! outlasts the restored cluster's waiting period, and ends with a single cluster that contains all members.
 
 use std::time::Duration;
 
@@ -17,15 +17,15 @@ use super::operator::ask;
 use super::reservers::nothing_is_reserved_until;
 use crate::lab::{Checked, Failure};
 
-/// Covers the leases of the clients, and the periods of their jobs, whose last marks a restore can lose.
+/// Covers the clients' leases and the periods of their jobs, whose latest marks a restore can lose.
 pub(super) const MAX_LEASE: Duration = Duration::from_secs(5);
-/// Time in which two clusters that serve would grant the same locks.
+/// Long enough for two active clusters to grant the same locks.
 const OVERLAP: Duration = Duration::from_secs(8);
 /// Number of clients on the restored member's side of a partition.
 const CLIENTS_BESIDE: usize = 2;
 
 impl Scene<'_> {
-    /// Injects and ends a fault for which [`Fault::is_restore`] is true.
+    /// Injects and then undoes a fault for which [`Fault::is_restore`] is true.
     pub(super) async fn restore(&mut self, fault: Fault) -> Checked<()> {
         if !self.await_sync().await {
             return Ok(());
@@ -47,7 +47,8 @@ impl Scene<'_> {
             tokio::join!(nothing_is_reserved_until(self.cluster.client(), waits_until), sleep(wait)).0?;
         } else {
             self.set_apart(survivor);
-            // A running client does not move to a cluster with a minority of its endpoints, so each one gets new clients.
+            // A running client does not switch to a cluster that has only a minority of its endpoints, so each restored
+            // cluster gets new clients.
             let restored_clusters = if fault == Fault::RestoreTwice { 2 } else { 1 };
             for slot in 0..restored_clusters * CLIENTS_BESIDE {
                 let heir = self.start_client(slot)?;
@@ -87,7 +88,7 @@ impl Scene<'_> {
         all_are_granted(&self.crew.books, &clients).await
     }
 
-    /// Cuts this member off together with the first clients.
+    /// Cuts off this member together with the first few clients.
     fn set_apart(&self, member: u64) {
         if let Some(network) = self.ground.network() {
             let members: Vec<u8> = self.cluster.listed().iter().copied().map(member_node).collect();

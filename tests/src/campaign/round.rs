@@ -1,4 +1,4 @@
-//! One round: a cluster is started, disturbed, healed and checked.
+//! One round, in which a cluster is started, subjected to faults, healed and checked.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -26,26 +26,26 @@ use super::restores;
 use crate::lab::{Checked, Cluster, Failure, Hosts, has_shared_memory, last_words, views};
 use crate::simulator::dice::Dice;
 
-/// Smallest and largest number of locks.
+/// Minimum and maximum number of locks.
 const LOCKS: (u64, u64) = (2, 5);
 const LEASE_MS: (u64, u64) = (1000, 4000);
 /// Words that must not appear in a member's log.
 const BAD_WORDS: [&str; 3] = [" ERROR ", "panicked at", "this is a bug"];
 
-/// Settings of a round.
+/// A round's settings.
 #[derive(Clone, Debug)]
 pub struct RoundSettings {
     /// Lock server to test.
     pub server: PathBuf,
-    /// Program with the subcommand `client`.
+    /// The binary that provides the `client` subcommand.
     pub program: PathBuf,
-    /// Languages of the clients.
+    /// The client languages.
     pub languages: Languages,
-    /// Program of `tests/porcupine`, which checks the history a second time.
+    /// The binary built from `tests/porcupine`, which checks the history a second time.
     pub porcupine: Option<PathBuf>,
-    /// `lockctl`, if commands are to run under it.
+    /// The path of `lockctl`, if commands should run under it.
     pub lockctl: Option<PathBuf>,
-    /// Seed of all random choices.
+    /// Seed for all random choices.
     pub seed: u64,
     /// Number of members, or `None` for a random one.
     pub members: Option<u64>,
@@ -53,9 +53,9 @@ pub struct RoundSettings {
     pub witness: Option<bool>,
     /// Durability mode, or `None` for a random one.
     pub durability: Option<Durability>,
-    /// Whether the cluster has TLS, access rules and quotas, or `None` for a random choice.
+    /// Whether the cluster uses TLS, access rules and quotas, or `None` for a random choice.
     pub tls: Option<bool>,
-    /// Network threads of each member, or `None` for a random number.
+    /// Network threads per member, or `None` for a random number.
     pub network_threads: Option<u8>,
     /// Whether each client reaches the members only through a load balancer.
     pub one_address: bool,
@@ -71,11 +71,11 @@ pub struct RoundSettings {
     pub evidence: PathBuf,
 }
 
-/// The first choices of a round.
+/// A round's initial random choices.
 struct Setup {
     size: u64,
     has_tls: bool,
-    /// Network threads of each member.
+    /// Network threads per member.
     threads: u8,
 }
 
@@ -91,7 +91,7 @@ pub struct Violation {
 /// Runs a round.
 ///
 /// # Errors
-/// The service violated an invariant, or the round could not be prepared.
+/// Fails if the service violates an invariant, or if the round cannot be set up.
 pub async fn run_round(settings: &RoundSettings, ground: &Ground) -> Result<Report, Violation> {
     let mut dice = Dice::new(settings.seed);
     let size = settings.members.unwrap_or(*dice.pick(&[1, 3, 3, 3, 5, 5]));
@@ -286,7 +286,7 @@ fn no_bad_words(scene: &Scene<'_>) -> Checked<()> {
     Ok(())
 }
 
-/// Stores the violation, the faults, the history and the logs.
+/// Saves the violation, the faults, the history and the logs.
 fn keep(evidence: &Path, what: &str, scene: &Scene<'_>) -> std::io::Result<()> {
     fs::create_dir_all(evidence)?;
     fs::write(evidence.join("what.txt"), format!("{what}\n\n{}\n", scene.log.join("\n")))?;

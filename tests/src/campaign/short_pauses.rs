@@ -1,8 +1,8 @@
 //! Short, repeated pauses of members, as on a busy host or under a CPU limit.
 //!
-//! The pauses continue until one view has outlasted several of them, and a holder has renewed its lease. The
-//! check does not limit the number of views, because a busy test machine adds pauses of any length. Those only
-//! delay its success. If the members' election timeout never rises, each pause of the primary ends a view.
+//! The pauses continue until one view has survived several of them and a holder has renewed its lease. The check does
+//! not limit the number of views, because a busy test machine adds pauses of arbitrary length, which only delay
+//! success. If the members' election timeout never increases, every pause of the primary causes a view change.
 
 use std::time::Duration;
 
@@ -16,25 +16,26 @@ use super::fleet::DEADLINE;
 use super::nemesis::{POLL, Scene};
 use crate::lab::{Checked, wrong};
 
-/// Shortest and longest pause in ms. A primary of a quiet cluster gives up after 500 ms. The election timeout after the
-/// shortest pause covers the longest one.
+/// Minimum and maximum pause, in ms. The primary of an otherwise quiet cluster gives up after 500 ms. After the
+/// shortest pause, the election timeout grows enough to cover the longest one.
 const PAUSE_MS: (u64, u64) = (600, 750);
-/// Shortest and longest time between two pauses, in ms.
+/// Minimum and maximum time between pauses, in ms.
 const GAP_MS: (u64, u64) = (400, 700);
-/// The views have settled when one view has outlasted this many pauses.
+/// The views have settled once one view has survived this many pauses.
 const SETTLED_PAUSES: u32 = 6;
-/// Most pauses until then. Even if each of seven members must be deposed twice, 40 are enough.
+/// Maximum number of pauses before the views must settle. Even if each of seven members has to be deposed twice, 40 are
+/// enough.
 const PAUSES_MAX: u32 = 60;
-/// Lease of the holder. It is the time that the other checks also allow a busy machine.
+/// The holder's lease, which is the same allowance that the other checks give a busy machine.
 const LEASE: Duration = DEADLINE;
-/// A lease whose end has moved by this time was renewed. Smaller differences come from reading two clocks.
+/// A lease counts as renewed if its expiry has moved by this much. Smaller differences come from reading two clocks.
 const RENEWAL_MIN: Duration = Duration::from_secs(1);
 
 impl Scene<'_> {
     /// Injects a fault for which [`Fault::is_short_pauses`] is true, and checks its effects.
     pub(super) async fn endure_short_pauses(&mut self, fault: Fault) -> Checked<()> {
-        // The recovery from an earlier fault needs views of its own, so the step is left out until that is over.
-        // Before the first fault, there is nothing to recover from.
+        // Recovering from an earlier fault causes view changes of its own, so skip this step until that is over. Before
+        // the first fault, there is nothing to recover from.
         if !self.faults.is_empty() && !self.await_sync().await {
             return Ok(());
         }
@@ -47,7 +48,7 @@ impl Scene<'_> {
 
         self.endured += 1;
         drop(guard);
-        // Without a confirmation, the session ends with its lease.
+        // If the close is not confirmed, the session ends when its lease expires.
         drop(holder.close().await);
         Ok(())
     }
@@ -84,7 +85,7 @@ impl Scene<'_> {
         wrong(format!("the views do not settle: {PAUSES_MAX} short pauses caused {} views", view.id - first_view))
     }
 
-    /// The members that the pause with this number stops. At least every second pause stops the primary.
+    /// The members to stop in the pause with this number. At least every other pause stops the primary.
     fn choose_victims(&mut self, fault: Fault, number: u32, primary: u64) -> Vec<u64> {
         let running = self.cluster.live();
         if fault == Fault::ShortPausesAll {

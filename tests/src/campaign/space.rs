@@ -1,8 +1,8 @@
-//! Namespaces for the campaign: its own network, mounts and processes.
+//! The namespaces that give the campaign its own network, mounts and processes.
 //!
-//! The whole campaign runs as the first process of a process namespace. When it ends for any
-//! reason, the kernel kills all its processes and removes its interfaces and mounts. Only files in
-//! the temporary directory can remain after `kill -9`.
+//! The whole campaign runs as the first process of a PID namespace. When it exits for any reason, the kernel kills all
+//! its processes and removes its interfaces and mounts. Only files in the temporary directory can be left behind after
+//! `kill -9`.
 
 use std::os::unix::process::CommandExt;
 use std::path::Path;
@@ -13,22 +13,22 @@ use tokio_tun::Tun;
 
 use crate::lab::{Checked, Failure, has_shared_memory};
 
-/// Environment variable that is set inside the namespaces, to `PROBING` or `RUNNING`.
+/// The environment variable that is set to `PROBING` or `RUNNING` inside the namespaces.
 const INSIDE: &str = "PLUMERIA_CAMPAIGN_INSIDE";
 const PROBING: &str = "probe";
 const RUNNING: &str = "run";
 
-/// Features of the namespaces.
+/// The features that the namespaces support.
 #[derive(Clone, Copy, Debug)]
 pub struct Space {
-    /// Processes can have clocks that differ from the machine's by a constant.
+    /// Processes can have clocks with a constant offset from the machine's.
     pub clocks: bool,
     /// A file can be mounted as a disk.
     pub loops: bool,
 }
 
 impl Space {
-    /// Missing features with their reason.
+    /// The missing features, each with the reason.
     pub fn missing(self) -> impl Iterator<Item = &'static str> {
         let all = [
             (self.clocks, "clocks that differ between members: time namespaces cannot be made here"),
@@ -44,7 +44,7 @@ impl Space {
 pub enum Entered {
     /// The process runs inside the namespaces.
     Inside(Space),
-    /// Namespaces are not possible, for this reason.
+    /// Namespaces are unavailable, for the given reason.
     Impossible(String),
 }
 
@@ -63,7 +63,7 @@ pub fn enter() -> Entered {
     }
 }
 
-/// Starts the program again inside. Returns only on failure, with the reason.
+/// Re-executes this binary inside the namespaces. Returns only on failure, with the reason.
 fn leave_for_inside() -> String {
     let again = |what: &str| -> std::io::Result<Command> {
         let mut command = Command::new("unshare");
@@ -112,23 +112,23 @@ pub(crate) fn house(name: &str, interface: &str, address: &str) -> Checked<()> {
     run("ip", &["-n", name, "link", "set", "lo", "up"])
 }
 
-/// Start of a command line that runs a program in a network namespace.
+/// The command-line prefix that runs a command in a network namespace.
 pub(crate) fn entrance(name: &str) -> Vec<String> {
     ["nsenter".to_owned(), format!("--net=/run/netns/{name}"), "--".to_owned()].into()
 }
 
-/// Continues a command line. The program sees an uptime that is longer by this many seconds.
+/// A further command-line prefix, which makes the process see an uptime that is this many seconds longer.
 pub(crate) fn older(seconds: u64) -> Vec<String> {
     let seconds = seconds.to_string();
     ["unshare", "--time", "--boottime", &seconds, "--monotonic", &seconds, "--"].map(str::to_owned).into()
 }
 
-/// Continues a command line. The program sees a machine that was suspended for this many seconds.
+/// A further command-line prefix, which makes the process see a machine that was suspended for this many seconds.
 pub(crate) fn suspended(seconds: u64) -> Vec<String> {
     ["unshare", "--time", "--boottime", &seconds.to_string(), "--"].map(str::to_owned).into()
 }
 
-/// Mounts a disk of this size on a directory: an image file if `durable`, otherwise memory.
+/// Mounts a disk of this size on a directory, backed by an image file if `durable` and by memory otherwise.
 pub(crate) fn mount_disk(at: &Path, size_mib: u64, durable: bool) -> Checked<()> {
     let size = format!("{size_mib}M");
     let at_text = at.display().to_string();

@@ -1,13 +1,11 @@
-//! Resources outside the service that locks protect: counters that clients read and increase, and
-//! sets that they read and extend.
-//! A lost update proves a fault of the service. The fenced store accepts a request only if its
-//! token is not smaller than any token it has seen for the lock. Clients write to it even if their
-//! guard is invalid. The timed store accepts a request only before the end of the guard's reported
-//! validity, on a shared clock. In both stores, a write must find the value that its writer read.
+//! The external resources that the locks protect: counters that clients read and increment, and sets that they read and
+//! extend. A lost update proves a bug in the service. The fenced store accepts a request only if its token is at least
+//! as high as every token it has seen for the lock, and clients write to it even if their guard is invalid. The timed
+//! store accepts a request only within the guard's reported validity, measured on a shared clock. In both stores, the
+//! value must not have changed since the writer read it.
 //!
-//! The set checks the time like the timed store, but not the value. A write replaces the set with
-//! the elements that the writer read and one new element. At the end, every added element must be
-//! in the set.
+//! The set checks the time as the timed store does, but not the value. A write replaces the set with the elements that
+//! the writer read, plus one new element. At the end, every element that was added must be in the set.
 
 use std::collections::BTreeMap;
 
@@ -18,11 +16,11 @@ use super::diary::{Ask, Store, Value};
 struct Counter {
     value: u64,
     greatest_token: u64,
-    /// Client and number of its call.
+    /// The client and its call number.
     writer: Option<(u64, u64)>,
 }
 
-/// All added elements, and the current content.
+/// Every element that was added, and the current contents.
 #[derive(Debug, Default)]
 struct Set {
     elements: Value,
@@ -36,15 +34,15 @@ pub(crate) struct Stores {
     sets: BTreeMap<u64, Set>,
     /// Accepted writes.
     pub(crate) written: u64,
-    /// Requests that were refused because of their time or token.
+    /// Requests that were rejected because of their time or token.
     pub(crate) refused: u64,
 }
 
 impl Stores {
-    /// Executes a request. Returns the value after it, or `None` if the request is refused.
+    /// Executes a request. Returns the resulting value, or `None` if the request is rejected.
     ///
     /// # Errors
-    /// The service violated its promise.
+    /// Fails if the service violated its guarantee.
     pub(crate) fn serve(&mut self, client: u64, ask: &Ask, now: u64) -> Result<Option<Value>, String> {
         let counter = self.counters.entry((ask.store, ask.lock)).or_default();
         let late = if ask.store == Store::Fenced { ask.token < counter.greatest_token } else { now >= ask.until };

@@ -1,7 +1,7 @@
 //! Waits until the members of a cluster agree on one view and one state.
 //!
-//! Each wait has a deadline and reports what it saw last. A wrong state ends it at once: two views
-//! with one number, two states after the same op, or an unexpected view.
+//! Every wait has a deadline and reports what it saw last. A wait fails immediately on an incorrect state: two views
+//! with the same number, two different states after the same op, or an unexpected view.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::cluster::{Cluster, DEADLINE, POLL, WATCHED};
 use super::failure::{Checked, disturbed, wrong};
 
-/// Longest time until the members have handled everything that a killed member had sent.
+/// The longest that the members take to process everything a killed member had sent.
 const LAST_ACK: Duration = Duration::from_millis(200);
 
 /// Expected view.
@@ -44,19 +44,19 @@ pub struct Agreed {
 }
 
 impl Cluster {
-    /// Waits until all listed members serve in any view. On a busy machine, members may suspect
-    /// each other and change the view at any time.
+    /// Waits until all listed members are active in some view. On a busy machine, members may suspect each other and
+    /// change the view at any time.
     ///
     /// # Errors
-    /// They do not agree in time.
+    /// Fails if they do not agree in time.
     pub async fn agree_on_any_view(&self) -> Checked<Agreed> {
         self.agree(&views(1..=u64::MAX, self.listed().iter().copied())).await
     }
 
-    /// Waits until all running members serve in the expected view.
+    /// Waits until all running members are active in the expected view.
     ///
     /// # Errors
-    /// Another view or primary, two members with different states, or a timeout.
+    /// Fails on a different view or primary, on two members with different states, or on a timeout.
     pub async fn agree(&self, expected: &Expected) -> Checked<Agreed> {
         self.await_agreement(&self.live(), expected, false).await
     }
@@ -69,9 +69,8 @@ impl Cluster {
         self.await_agreement(members, expected, false).await
     }
 
-    /// Waits until all running members serve in the expected view and all replicas among them have
-    /// reported the same state after the same op. No member had executed a later op when the wait
-    /// began.
+    /// Waits until all running members are active in the expected view, and all replicas among them have reported the
+    /// same state after the same op. That op is at least as recent as any that had been executed when the wait began.
     ///
     /// # Errors
     /// See [`Cluster::agree`].
@@ -83,7 +82,7 @@ impl Cluster {
     /// later view.
     ///
     /// # Errors
-    /// No member learned of this view.
+    /// Fails if no member learns of this view.
     pub async fn primary_of(&self, number: u64) -> Checked<Option<u64>> {
         let deadline = Instant::now() + DEADLINE;
         while Instant::now() < deadline {
@@ -155,7 +154,7 @@ impl Cluster {
         if views.iter().any(|view| view != first) {
             return Ok(None);
         }
-        // The reports call a dead member unreachable after some seconds, although the view is the same.
+        // After a few seconds, the reports list a dead member as unreachable, even though the view has not changed.
         let unreachable = || first.members.iter().filter(|it| it.role == Role::Unreachable).map(|it| it.id);
         if unreachable().any(|id| statuses.contains_key(&id)) {
             return Ok(None);
@@ -165,8 +164,7 @@ impl Cluster {
         let primary_fits = expected.primary.contains(&first.primary);
         let all_in_sync = first.in_sync == in_sync;
         if is_last && !(primary_fits && all_in_sync) {
-            // An additional view change also leads here, because the expected number then belongs
-            // to another view.
+            // An extra view change also ends up here, because the expected number then belongs to a different view.
             let Expected { primary, .. } = expected;
             return disturbed(format!(
                 "expected one of {primary:?} as primary and {in_sync:?} in sync: {}",
@@ -179,12 +177,12 @@ impl Cluster {
         Ok(Some(Agreed { view: first.id, primary: first.primary }))
     }
 
-    /// Checks for a while that no view changes and nothing is committed.
+    /// Checks for a while that the view does not change and nothing is committed.
     ///
     /// # Errors
-    /// A view changed or an op was committed.
+    /// Fails if the view changes or an op is committed.
     pub async fn stands_still(&self) -> Checked<()> {
-        // What the lost members have acknowledged can still arrive.
+        // Acknowledgements from the lost members may still be in flight.
         sleep(LAST_ACK).await;
         let before = self.answering().await?;
         let until = Instant::now() + WATCHED;
@@ -200,7 +198,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until none of these members serves as primary.
+    /// Waits until none of these members is the active primary.
     pub(super) async fn has_no_primary_among(&self, members: &[u64]) -> Checked<()> {
         let deadline = Instant::now() + DEADLINE;
         let serves = |it: &MemberStatus| members.contains(&it.id) && it.serving && it.role == Role::Primary;
@@ -213,7 +211,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Statuses of all running members, once all answer.
+    /// The statuses of all running members, once they all respond.
     pub(crate) async fn answering(&self) -> Checked<BTreeMap<u64, MemberStatus>> {
         let deadline = Instant::now() + DEADLINE;
         loop {
@@ -231,7 +229,7 @@ impl Cluster {
     /// Checks for a while that the view does not change.
     ///
     /// # Errors
-    /// The view changed.
+    /// Fails if the view changes.
     pub async fn keeps_view(&self, number: u64) -> Checked<()> {
         let until = Instant::now() + WATCHED;
         while Instant::now() < until {
@@ -254,7 +252,7 @@ struct States {
 }
 
 impl States {
-    /// Adds the states of replicas.
+    /// Records the replicas' states.
     fn note<'a>(&mut self, statuses: impl Iterator<Item = (&'a u64, &'a MemberStatus)> + Clone) -> Checked<()> {
         let highest = statuses.clone().map(|(_, status)| status.applied_op).max().unwrap_or(0);
         self.floor.get_or_insert(highest);
@@ -274,7 +272,7 @@ impl States {
     }
 }
 
-/// Whether two summaries differ in more than reachability, which each member observes for itself.
+/// Whether two summaries differ in anything but reachability, which each member observes for itself.
 fn contradicts(one: &ViewSummary, other: &ViewSummary) -> bool {
     let differs = |(one, other): (&ViewMember, &ViewMember)| {
         let has_other_role = one.role != other.role && ![one.role, other.role].contains(&Role::Unreachable);

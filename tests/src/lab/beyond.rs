@@ -1,9 +1,8 @@
-//! Scenarios 17 to 22, which the labs do not test.
+//! Scenarios 17 to 22, which the MIT labs do not test.
 //!
-//! The first three find faults that published solutions of the labs have, although these solutions
-//! pass all tests of the labs. A primary that restarts at once serves from an empty table. A backup
-//! that restarts at once blocks the group. A revoke that is lost with the primary is never sent
-//! again.
+//! The first three catch bugs in published solutions to the labs, which nevertheless pass all the original tests: a
+//! primary that restarts immediately serves from an empty table, a backup that restarts immediately blocks the group,
+//! and a revoke that is lost with the primary is never resent.
 
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command as Process, Stdio};
@@ -25,9 +24,9 @@ use super::storm::connect;
 const ROUNDS: u64 = 4;
 /// Lease of the client that is killed.
 const SHORT_LEASE: Duration = Duration::from_secs(2);
-/// Number of locks whose ops need several times the log space between two snapshots (1 MiB).
+/// Enough locks for their ops to take several times the log space between two snapshots (1 MiB).
 const LOCKS_FOR_SNAPSHOT: u64 = 16_000;
-/// Hand-overs until a member that was down becomes primary. Usually one is enough.
+/// Maximum number of handovers until a member that was down becomes primary. One is usually enough.
 const HAND_OVERS_MAX: u64 = 5;
 
 fn name(text: &str) -> Checked<LockName> {
@@ -38,8 +37,7 @@ fn anybody(number: u64) -> Expected {
     view(number, [1, 2, 3])
 }
 
-/// Scenario 17: the primary is killed and restarted at once, several times. It never serves from an
-/// empty table.
+/// Scenario 17: the primary is killed and immediately restarted, several times. It never serves from an empty table.
 pub(super) async fn primary_restarts_at_once(programs: Programs, way: Way) -> Checked<()> {
     let mut stage = Stage::quiet(&programs, way, 3).await?;
     let mut agreed = Agreed { view: 1, primary: 1 };
@@ -53,8 +51,7 @@ pub(super) async fn primary_restarts_at_once(programs: Programs, way: Way) -> Ch
     stage.finish(&view(agreed.view, [agreed.primary])).await
 }
 
-/// Scenario 18: backups are killed and restarted at once, several times. The group keeps serving in
-/// the same view.
+/// Scenario 18: backups are killed and immediately restarted, several times. The group keeps serving in the same view.
 pub(super) async fn backup_restarts_at_once(programs: Programs, way: Way) -> Checked<()> {
     let mut stage = Stage::stormy(&programs, way, 3).await?;
     for round in 0..ROUNDS {
@@ -72,8 +69,8 @@ pub(super) async fn revoke_is_lost(programs: Programs, way: Way) -> Checked<()> 
     let mut stage = Stage::quiet(&programs, way, 3).await?;
     let mut agreed = Agreed { view: 1, primary: 1 };
     for round in 1..=ROUNDS {
-        // This holder fetches no notices and renews its lease only after the failover. So
-        // the first primary cannot send it a revoke.
+        // This holder fetches no notices and does not renew its lease until after the failover, so the first primary
+        // cannot send it a revoke.
         let lost = name(&format!("revoked/{round}"))?;
         let mut holder = RawSession::open(&stage.cluster).await?;
         let token = holder.acquire(1, &lost).await?;
@@ -130,7 +127,7 @@ async fn is_waited_for(stage: &Stage, name: &LockName) -> Checked<()> {
     Ok(looker.close().await?)
 }
 
-/// Scenario 20: all members die and return. They remember all holders.
+/// Scenario 20: all members die and come back. They remember all holders.
 pub(super) async fn all_restart(programs: Programs, way: Way) -> Checked<()> {
     let mut stage = Stage::stormy(&programs, way, 3).await?;
     let kept = RawSession::open(&stage.cluster).await?;
@@ -147,7 +144,7 @@ pub(super) async fn all_restart(programs: Programs, way: Way) -> Checked<()> {
         stage.cluster.launch(id)?;
     }
     stage.keeper.still_holds(&stage.cluster).await?;
-    // The same request again. It was executed before and gets the same answer.
+    // Resend the same request. It has already been executed, so it gets the same answer.
     let again = kept.acquire(1, &cached).await?;
     if again != token {
         return wrong(format!("the same acquire was answered with token {token} and, after a restart of all, {again}"));
@@ -158,8 +155,8 @@ pub(super) async fn all_restart(programs: Programs, way: Way) -> Checked<()> {
     stage.finish(&views(2..=u64::MAX, 1..=3)).await
 }
 
-/// Scenario 21: a client is killed while it holds a lock. The lock is granted again after the
-/// lease, and not before.
+/// Scenario 21: a client is killed while holding a lock. The lock is granted again once the lease expires, and not
+/// before.
 pub(super) async fn client_dies(programs: Programs, way: Way) -> Checked<()> {
     let stage = Stage::quiet(&programs, way, 3).await?;
     let mut holder = Holder::start(&programs, &stage.cluster, "mortal")?;
@@ -189,7 +186,7 @@ pub(super) async fn client_dies(programs: Programs, way: Way) -> Checked<()> {
     stage.finish(&view(1, [1])).await
 }
 
-/// A process that holds a lock and prints the end of its validity.
+/// A process that holds a lock and prints when its validity ends.
 struct Holder {
     child: Child,
     lines: mpsc::Receiver<String>,
@@ -205,7 +202,7 @@ impl Holder {
             .spawn()?;
         let Some(output) = child.stdout.take() else { return wrong("the holder has no output") };
         let (sender, lines) = mpsc::channel();
-        // Ends with the process that it reads from.
+        // The thread exits together with the process that it reads from.
         std::thread::spawn(move || {
             for line in BufReader::new(output).lines().map_while(Result::ok) {
                 if sender.send(line).is_err() {
@@ -222,7 +219,7 @@ impl Holder {
         number_after(&line, "token")
     }
 
-    /// Kills the process. Returns the last end of the lock's validity that it printed.
+    /// Kills the process, and returns the last validity deadline that it printed.
     fn kill(&mut self) -> Checked<Duration> {
         self.child.kill()?;
         self.child.wait()?;
@@ -234,7 +231,7 @@ impl Holder {
 
 impl Drop for Holder {
     fn drop(&mut self) {
-        // It may have ended already.
+        // It may have exited already.
         drop(self.child.kill());
         drop(self.child.wait());
     }
@@ -245,7 +242,7 @@ fn number_after(line: &str, word: &str) -> Checked<u64> {
     number.map_or_else(|| wrong(format!("the holder should print '{word} NUMBER', but prints '{line}'")), Ok)
 }
 
-/// A clock that all processes of this host share.
+/// A clock shared by all processes on this host.
 pub fn monotonic() -> Duration {
     let time = clock_gettime(ClockId::Monotonic);
     let seconds = u64::try_from(time.tv_sec);
@@ -253,22 +250,22 @@ pub fn monotonic() -> Duration {
     Duration::new(seconds.unwrap_or(0), nanoseconds.unwrap_or(0))
 }
 
-/// Scenario 22: a member loses its store, is listed again, copies a snapshot, is promoted, and
-/// becomes primary with one other member. It knows every holder and every request.
+/// Scenario 22: a member loses its store, is listed again, copies a snapshot, is promoted, and becomes primary with one
+/// other member. It must know about every holder and every request.
 pub(super) async fn lost_store_is_replaced(programs: Programs, way: Way) -> Checked<()> {
     let mut stage = Stage::quiet(&programs, way, 3).await?;
     let kept = RawSession::open(&stage.cluster).await?;
     let cached = name("kept")?;
     let token = kept.acquire(1, &cached).await?;
-    // More than the log keeps, so a member with an empty store needs a snapshot.
+    // Write more than the log retains, so that a member with an empty store needs a snapshot.
     let hoarder = RawSession::open(&stage.cluster).await?;
     hoarder.take_long_names(LOCKS_FOR_SNAPSHOT).await?;
     stage.stop(1).await?;
     stage.cluster.wipe(1)?;
     stage.restart(1).await?;
-    // View 2 has a new primary, view 3 lists the new store, and view 4 has it in sync.
+    // View 2 has a new primary, view 3 lists the new store, and in view 4 that store is in sync.
     let mut agreed = stage.agrees(&view(4, [2, 3])).await?;
-    // Among equally advanced members, the one with the lowest number takes over.
+    // Among equally up-to-date members, the one with the lowest number takes over.
     for _ in 0..HAND_OVERS_MAX {
         stage.cluster.settle(&view(agreed.view, [agreed.primary])).await?;
         stage.cluster.stop(agreed.primary, Blow::Term).await?;

@@ -1,4 +1,4 @@
-//! The lab's cluster: members at given places, with break points and metrics.
+//! The lab's cluster: members at given places, with breakpoints and metrics.
 //!
 //! [`Launcher`] runs the processes. `agreement.rs` describes the states to wait for.
 
@@ -25,12 +25,12 @@ use super::output::Output;
 
 pub(crate) use test_cluster::DEADLINE;
 
-/// Pause between two queries.
+/// Interval between queries.
 pub(crate) const POLL: Duration = Duration::from_millis(5);
 /// Timeout for a member's status.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for which a test watches that nothing happens. It is longer than members need to suspect,
-/// propose and step down (2.25 s, 30 to 100 ms and 2.5 s in the lab).
+/// How long a test watches to confirm that nothing happens. This is longer than members need to suspect, propose and
+/// step down (2.25 s, 30 to 100 ms and 2.5 s in the lab).
 pub(crate) const WATCHED: Duration = Duration::from_millis(3200);
 const PORT: u16 = 7100;
 const CONTROL_PORT: u16 = 7200;
@@ -40,11 +40,11 @@ const FORWARD_PORT: u16 = 7400;
 const LOG_MIB: u64 = 4;
 
 thread_local! {
-    /// Ends of the logs of the last cluster that this thread dropped.
+    /// The log tails of the last cluster that this thread dropped.
     static LAST_WORDS: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// Ends of the logs of this thread's last cluster, for a failure report.
+/// The log tails of this thread's last cluster, for a failure report.
 pub fn last_words() -> String {
     LAST_WORDS.take()
 }
@@ -63,7 +63,7 @@ pub enum Blow {
 pub struct Place {
     /// Address of the member.
     pub host: Ipv4Addr,
-    /// Command that starts the server there. Empty if the server can be started directly.
+    /// The command that starts the server there, or empty if it can be started directly.
     pub through: Vec<String>,
     /// Whether the member is a witness.
     pub witness: bool,
@@ -94,13 +94,13 @@ impl Program for Placed {
 #[derive(Debug)]
 pub struct Cluster {
     pub(super) launcher: Launcher<Placed>,
-    /// Members of the cluster. The others are spares.
+    /// The cluster's members. The remaining places are spares.
     listed: BTreeSet<u64>,
     /// Pipes from the members to their logs. Empty if they write to the files directly.
     outputs: BTreeMap<u64, Output>,
     /// Durability mode.
     pub(super) storage: StorageSettings,
-    /// Whether the members open the port for break points.
+    /// Whether the members open the breakpoint port.
     break_points: bool,
     /// Certificate for queries, if the members use TLS.
     pub(super) tls: Option<Tls>,
@@ -110,7 +110,7 @@ impl Cluster {
     /// Starts members 1 to `size`.
     ///
     /// # Errors
-    /// The system refuses a directory, an address or a process.
+    /// Fails if a directory, an address or a process cannot be created.
     pub fn start(server: &Path, size: u64) -> Checked<Cluster> {
         let mut cluster = Cluster::new(server, Cluster::loopback(size)?)?;
         for id in 1..=size {
@@ -122,7 +122,7 @@ impl Cluster {
     /// Places for `size` members on an unused loopback address.
     ///
     /// # Errors
-    /// No address is free.
+    /// Fails if no address is free.
     pub fn loopback(size: u64) -> Checked<BTreeMap<u64, Place>> {
         let of = |id| [PORT, CONTROL_PORT, METRICS_PORT, FORWARD_PORT].map(|base| port(base, id));
         let ports: Vec<u16> = (1..=size).flat_map(of).collect();
@@ -130,18 +130,18 @@ impl Cluster {
         Ok((1..=size).map(|id| (id, Place { host, through: Vec::new(), witness: false })).collect())
     }
 
-    /// A cluster whose members do not run yet.
+    /// Creates a cluster whose members are not running yet.
     ///
     /// # Errors
-    /// The system refuses a directory.
+    /// Fails if a directory cannot be created.
     pub fn new(server: &Path, places: BTreeMap<u64, Place>) -> Checked<Cluster> {
         Cluster::new_in(&std::env::temp_dir(), server, places)
     }
 
-    /// Like [`Cluster::new`], with all files below this directory.
+    /// Like [`Cluster::new`], but keeps all files under this directory.
     ///
     /// # Errors
-    /// The system refuses a directory.
+    /// Fails if a directory cannot be created.
     pub fn new_in(above: &Path, server: &Path, places: BTreeMap<u64, Place>) -> Checked<Cluster> {
         let endpoint = |(id, place): (&u64, &Place)| format!("{}:{}", place.host, port(PORT, *id)).parse();
         let endpoints = places.iter().map(endpoint).collect::<Result<_, wire::EndpointError>>();
@@ -168,22 +168,23 @@ impl Cluster {
         }
     }
 
-    /// Starts the members without the port for break points, which the server that ships lacks.
+    /// Starts the members without the breakpoint port, which the production server does not have.
     pub fn omit_break_points(&mut self) {
         self.break_points = false;
     }
 
-    /// Lets the members tolerate 2 s more silence than usual, so that one that waits for a core causes no view change.
+    /// Makes the members tolerate 2 s more silence than usual, so that a member waiting for a CPU does not cause a view
+    /// change.
     pub(super) fn tolerate_silence(&mut self) {
         self.launcher.environment.push(("PLUMERIA_TEST_SILENCE_MS".into(), "2000".into()));
     }
 
-    /// Adds a flag to the following starts of all members.
+    /// Adds a flag for all future member starts.
     pub fn add_flag(&mut self, flag: &str) {
         self.launcher.extra.iter_mut().for_each(|flags| flags.push(flag.to_owned()));
     }
 
-    /// Gives all members and spares the setting `forward-listen`, before the first start. Returns these addresses.
+    /// Sets `forward-listen` on all members and spares, and returns those addresses. Call it before the first start.
     pub fn open_forwarding_ports(&mut self) -> Vec<String> {
         let address = |(id, place): (&u64, &Place)| format!("{}:{}", place.host, port(FORWARD_PORT, *id));
         let ports: Vec<_> = self.places().iter().map(address).collect();
@@ -203,7 +204,7 @@ impl Cluster {
         &self.listed
     }
 
-    /// Sets the member list as an operator sees it. Command lines and expected views use it.
+    /// Sets the member list as an operator sees it, which is used for command lines and expected views.
     pub fn list(&mut self, listed: impl IntoIterator<Item = u64>) {
         self.listed = listed.into_iter().collect();
         let spares = self.places().keys().filter(|id| !self.listed.contains(id));
@@ -220,7 +221,7 @@ impl Cluster {
         self.launcher.endpoints.iter().map(ToString::to_string).collect()
     }
 
-    /// Members whose process was started and has not been seen to end.
+    /// Members whose process was started and has not been seen to exit.
     pub fn live(&self) -> Vec<u64> {
         self.places().keys().copied().filter(|id| self.launcher.is_live(*id as usize)).collect()
     }
@@ -230,7 +231,7 @@ impl Cluster {
         self.launcher.disk(id as usize)
     }
 
-    /// Path of a member's log. It contains what the member has written so far, unless its output is
+    /// The path of a member's log, which contains everything the member has written so far, unless its output is
     /// blocked.
     pub fn log(&self, id: u64) -> PathBuf {
         if let Some(output) = self.outputs.get(&id) {
@@ -239,11 +240,10 @@ impl Cluster {
         self.launcher.log(id as usize)
     }
 
-    /// Starts a stopped member with its existing data. Its command line lists the members and
-    /// itself.
+    /// Starts a stopped member with its existing data. Its command line lists the members, plus the member itself.
     ///
     /// # Errors
-    /// The system refuses the process.
+    /// Fails if the process cannot be started.
     pub fn launch(&mut self, id: u64) -> Checked<()> {
         let host = self.places()[&id].host;
         let mut arguments = self.launcher.arguments(id as usize);
@@ -260,10 +260,10 @@ impl Cluster {
         Ok(self.launcher.try_spawn(id as usize, &arguments, stderr)?)
     }
 
-    /// Lets the members write their logs through pipes, before the first start.
+    /// Makes the members write their logs through pipes. Call it before the first start.
     ///
     /// # Errors
-    /// The system refuses a pipe.
+    /// Fails if a pipe cannot be created.
     pub fn pipe_outputs(&mut self) -> Checked<()> {
         for id in self.launcher.program.places.keys() {
             self.outputs.insert(*id, Output::new(self.launcher.open_log(*id as usize)?)?);
@@ -271,32 +271,33 @@ impl Cluster {
         Ok(())
     }
 
-    /// Fills a member's stderr and stops reading it. Needs [`Cluster::pipe_outputs`].
+    /// Fills a member's stderr and stops reading it. Requires [`Cluster::pipe_outputs`].
     ///
     /// # Errors
-    /// The system refuses to open the pipe.
+    /// Fails if the pipe cannot be opened.
     pub fn block_output(&self, id: u64) -> Checked<()> {
         Ok(self.outputs[&id].block()?)
     }
 
-    /// Reads a member's stderr again.
+    /// Resumes reading a member's stderr.
     pub fn unblock_output(&self, id: u64) {
         self.outputs[&id].unblock();
     }
 
-    /// Removes a dead member's directory and the memory of its host.
+    /// Removes a dead member's directory and its host's memory.
     ///
     /// # Errors
-    /// The system does not allow it.
+    /// Fails if they cannot be removed.
     pub fn wipe(&self, id: u64) -> Checked<()> {
         self.forget(id)?;
         remove(&self.launcher.data_dir(id as usize))
     }
 
-    /// Replaces a dead member's store by that of a restored cluster with all members. Returns that cluster's wait.
+    /// Replaces a dead member's store with that of a restored cluster that lists all members. Returns that cluster's
+    /// waiting period.
     ///
     /// # Errors
-    /// The restore fails.
+    /// Fails if the restore does not succeed.
     pub fn restore(&self, id: u64, max_lease: Duration) -> Checked<Duration> {
         let mut command = Command::new(&self.launcher.program.server);
         command.args(["restore", "--allow-volatile", "--insecure-listen-anywhere"]);
@@ -312,10 +313,10 @@ impl Cluster {
         }
     }
 
-    /// Stops a member and waits for its end.
+    /// Stops a member and waits for it to exit.
     ///
     /// # Errors
-    /// It does not end, or its exit status reports an error.
+    /// Fails if the member does not exit, or exits with an error.
     pub async fn stop(&mut self, id: u64, blow: Blow) -> Checked<()> {
         self.send(id, blow)?;
         let status = self.ended(id).await?;
@@ -328,7 +329,7 @@ impl Cluster {
     /// Sends the signal without waiting.
     ///
     /// # Errors
-    /// The member does not run.
+    /// Fails if the member is not running.
     pub fn send(&self, id: u64, blow: Blow) -> Checked<()> {
         self.signal(id, if blow == Blow::Term { Signal::TERM } else { Signal::KILL })
     }
@@ -336,17 +337,17 @@ impl Cluster {
     /// Sends any signal without waiting.
     ///
     /// # Errors
-    /// The member does not run.
+    /// Fails if the member is not running.
     pub fn signal(&self, id: u64, signal: Signal) -> Checked<()> {
         let Some(pid) = self.pid(id) else { return wrong(format!("member {id} does not run")) };
         test_cluster::signal(pid, signal);
         Ok(())
     }
 
-    /// Waits for the end of a member.
+    /// Waits for a member to exit.
     ///
     /// # Errors
-    /// It does not end.
+    /// Fails if the member does not exit.
     pub async fn ended(&mut self, id: u64) -> Checked<ExitStatus> {
         let deadline = Instant::now() + DEADLINE;
         loop {
@@ -360,10 +361,10 @@ impl Cluster {
         }
     }
 
-    /// Waits until one of these members died at its armed break point. Returns its number.
+    /// Waits until one of these members dies at its armed breakpoint, and returns its id.
     ///
     /// # Errors
-    /// No member dies, or one ends in another way.
+    /// Fails if no member dies, or if one exits for another reason.
     pub async fn died_at_break_point(&mut self, ids: &[u64]) -> Checked<u64> {
         let deadline = Instant::now() + DEADLINE;
         loop {
@@ -382,18 +383,18 @@ impl Cluster {
         }
     }
 
-    /// Arms a break point of a running member.
+    /// Arms a breakpoint in a running member.
     ///
     /// # Errors
-    /// The member refuses it.
+    /// Fails if the member rejects the request.
     pub fn arm(&self, id: u64, point: BreakPoint) -> Checked<()> {
         self.control(id, &format!("arm {point}"))
     }
 
-    /// Disarms all break points of a running member. This also heals a partition.
+    /// Disarms all breakpoints in a running member, which also heals a partition.
     ///
     /// # Errors
-    /// The member refuses it.
+    /// Fails if the member rejects the request.
     pub fn clear(&self, id: u64) -> Checked<()> {
         self.control(id, "clear")
     }
@@ -410,7 +411,7 @@ impl Cluster {
     /// The metrics page of a running member.
     ///
     /// # Errors
-    /// It does not answer.
+    /// Fails if the member does not respond.
     pub fn metrics(&self, id: u64) -> Checked<String> {
         let mut stream = TcpStream::connect((self.places()[&id].host, port(METRICS_PORT, id)))?;
         stream.set_read_timeout(Some(DEADLINE))?;
@@ -425,18 +426,18 @@ impl Cluster {
         self.launcher.is_live(id as usize).then(|| self.launcher.pid(id as usize))
     }
 
-    /// Status that a member reports.
+    /// The status that a member reports.
     pub async fn status(&self, id: u64) -> Option<MemberStatus> {
         let endpoint = self.endpoint(id);
         timeout(STATUS_TIMEOUT, lock_client::member_status(&endpoint, self.tls.as_ref())).await.ok()?.ok()
     }
 
-    /// Exit status of a member that ended by itself. It can be started again.
+    /// The exit status of a member that exited on its own. The member can then be started again.
     pub fn has_ended(&mut self, id: u64) -> Option<ExitStatus> {
         self.launcher.has_ended(id as usize)
     }
 
-    /// Statuses of all running members that answer.
+    /// The statuses of all running members that respond.
     pub async fn statuses(&self) -> BTreeMap<u64, MemberStatus> {
         let asked = self.live().into_iter().map(|id| async move { (id, self.status(id).await) });
         let answered = futures::future::join_all(asked).await;

@@ -1,7 +1,7 @@
-//! Durability modes of a cluster in the lab, and what a crash leaves.
+//! The durability modes of a lab cluster, and what survives a crash.
 //!
-//! In the mode `ring`, a directory in shared memory stands for the memory of a member's host. It
-//! survives the end of the process. [`Cluster::forget`] removes it, as the crash of a host would.
+//! In `ring` mode, a directory in shared memory represents the memory of a member's host, which outlives the process.
+//! [`Cluster::forget`] removes it, as a host crash would.
 
 use std::path::Path;
 
@@ -14,11 +14,11 @@ use super::failure::{Checked, wrong};
 
 pub(super) const SHARED_MEMORY: &str = "/dev/shm";
 
-/// Settings of all members.
+/// Settings shared by all members.
 #[derive(Debug, Default)]
 pub(super) struct StorageSettings {
     mode: Durability,
-    /// Directory in shared memory, for the mode `ring`.
+    /// The shared-memory directory for `ring` mode.
     shared: Option<TempDir>,
 }
 
@@ -33,16 +33,16 @@ impl StorageSettings {
     }
 }
 
-/// Whether the mode `ring` is possible on this machine.
+/// Whether this machine supports `ring` mode.
 pub fn has_shared_memory() -> bool {
     Path::new(SHARED_MEMORY).is_dir()
 }
 
 impl Cluster {
-    /// Sets the mode of all members, before the first start.
+    /// Sets all members' durability mode. Call it before the first start.
     ///
     /// # Errors
-    /// The system refuses a directory in shared memory.
+    /// Fails if a directory cannot be created in shared memory.
     pub fn set_durability(&mut self, mode: Durability) -> Checked<()> {
         let shared = match mode {
             Durability::Ring => Some(TempDir::with_prefix_in("plumeria-lab-", SHARED_MEMORY)?),
@@ -52,20 +52,20 @@ impl Cluster {
         Ok(())
     }
 
-    /// Sets the log size of all members in MiB, before the first start.
+    /// Sets all members' log size in MiB. Call it before the first start.
     pub fn set_log_mib(&mut self, log_mib: u64) {
         self.launcher.log_mib = log_mib;
     }
 
-    /// Mode of all members.
+    /// The members' durability mode.
     pub fn durability(&self) -> Durability {
         self.storage.mode
     }
 
-    /// In the mode `ring`, waits until each running member has a mirror.
+    /// In `ring` mode, waits until every running member has a mirror.
     ///
     /// # Errors
-    /// It takes too long.
+    /// Fails if this takes too long.
     pub async fn await_guards(&self) -> Checked<()> {
         let live = self.live();
         let guard = |id: &u64| live.iter().rev().find(|other| *other < id).or(live.last());
@@ -90,7 +90,7 @@ impl Cluster {
     /// Removes the memory of a dead member's host.
     ///
     /// # Errors
-    /// The system does not allow it.
+    /// Fails if it cannot be removed.
     pub fn forget(&self, id: u64) -> Checked<()> {
         match &self.storage.shared {
             Some(shared) => remove(&shared.path().join(id.to_string())),

@@ -1,4 +1,4 @@
-//! Failures of a scenario, and whether the servers are to blame.
+//! Scenario failures, and whether the servers are to blame.
 
 use std::fmt;
 
@@ -6,35 +6,35 @@ use lock_client::{AcquireError, CloseError, ConnectError, QueryError};
 
 use super::cluster::last_words;
 
-/// Why a scenario, or a test of locks, did not pass.
+/// Why a scenario or lock test failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Failure {
-    /// Something wrong happened, or something required did not happen before a generous deadline.
+    /// Something incorrect happened, or something required did not happen within a generous deadline.
     Wrong(String),
-    /// Something that a healthy cluster does only if the machine stood still for a while, such as
-    /// an unexpected view change or an expired session. The test fails, too.
+    /// Something that a healthy cluster only does if the machine stalls for a while, such as an unexpected view change
+    /// or an expired session. This still fails the test.
     Disturbed(String),
 }
 
-/// The result of anything in the lab.
+/// The result type used throughout the lab.
 pub type Checked<T> = Result<T, Failure>;
 
 /// Runs a test on a single-threaded runtime.
 ///
 /// # Panics
-/// The test failed. The message contains the ends of the members' logs.
+/// Panics if the test fails. The message includes the tails of the members' logs.
 pub fn run_test<T>(test: impl Future<Output = Checked<T>>) -> T {
     let _turn = super::Turn::wait();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     runtime.block_on(test).unwrap_or_else(|failure| panic!("{failure}\n{}", last_words()))
 }
 
-/// An error of the servers.
+/// A failure caused by the servers.
 pub fn wrong<T>(text: impl Into<String>) -> Checked<T> {
     Err(Failure::Wrong(text.into()))
 }
 
-/// A failure that a standstill of the machine can explain.
+/// A failure that a machine stall could explain.
 pub(crate) fn disturbed<T>(text: impl Into<String>) -> Checked<T> {
     Err(Failure::Disturbed(text.into()))
 }

@@ -1,7 +1,7 @@
-//! Faults of a process's host: slow flushes and steps of the wall clock.
+//! Faults on a process's host: slow flushes and wall-clock steps.
 //!
-//! A preloaded library (`host.c`) injects them, so they affect only the chosen processes and work
-//! with the binaries of any release. It reaches only calls that go through the C library.
+//! A preloaded library (`host.c`) injects them, so they affect only the chosen processes and work with binaries of any
+//! version. It can only intercept calls that go through the C library.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use super::failure::{Checked, wrong};
 
-/// Offsets of the fields of `faults` in `host.c`, and its size, in bytes.
+/// The field offsets and size of `faults` in `host.c`, in bytes.
 const FLUSH_MS_AT: u64 = 0;
 const STEP_S_AT: u64 = 8;
 const FAULTS_BYTES: u64 = 16;
@@ -28,9 +28,9 @@ impl Hosts {
     /// Compiles the library with `cc`, which Rust also needs as its linker.
     ///
     /// # Errors
-    /// The compiler fails, or the system refuses a file.
+    /// Fails if the compiler fails or a file cannot be created.
     pub fn new() -> Checked<Hosts> {
-        // Beside the running binary, because the temporary directory may forbid executables.
+        // Put it next to the running binary, because the temporary directory may not allow executables.
         let binary = std::env::current_exe()?;
         let dir = TempDir::with_prefix_in("plumeria-hosts-", binary.parent().unwrap_or(Path::new(".")))?;
         std::fs::write(dir.path().join("host.c"), include_str!("host.c"))?;
@@ -42,28 +42,28 @@ impl Hosts {
         }
     }
 
-    /// Returns the start of a command line that runs a program on this host.
+    /// Returns the command-line prefix that runs a command on this host.
     ///
     /// # Errors
-    /// The system refuses a file.
+    /// Fails if a file cannot be written.
     pub fn entrance(&self, host: u8) -> Checked<Vec<String>> {
         self.open(host)?;
         let library = format!("LD_PRELOAD={}", self.dir.path().join("host.so").display());
         Ok(vec!["env".into(), library, format!("PLUMERIA_HOST={}", self.path(host).display())])
     }
 
-    /// Lets each `fsync` and `fdatasync` on this host take this much longer.
+    /// Adds this delay to every `fsync` and `fdatasync` on this host.
     ///
     /// # Errors
-    /// The system refuses a file.
+    /// Fails if a file cannot be written.
     pub fn delay_flushes(&self, host: u8, delay: Duration) -> Checked<()> {
         Ok(self.open(host)?.write_all_at(&(delay.as_millis() as i64).to_ne_bytes(), FLUSH_MS_AT)?)
     }
 
-    /// Sets the wall-clock time on this host to that of this machine plus `seconds`.
+    /// Sets this host's wall clock to this machine's time plus `seconds`.
     ///
     /// # Errors
-    /// The system refuses a file.
+    /// Fails if a file cannot be written.
     pub fn step_clock(&self, host: u8, seconds: i64) -> Checked<()> {
         Ok(self.open(host)?.write_all_at(&seconds.to_ne_bytes(), STEP_S_AT)?)
     }

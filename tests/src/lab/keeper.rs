@@ -1,8 +1,8 @@
-//! A client that holds a lock through a whole scenario, and a new client that must not get it.
+//! A client that holds a lock throughout a scenario, and a new client that must not be granted it.
 //!
-//! The refusal proves something only if the service runs and knows the holder. So the lock is
-//! inspected first. When the first client releases the lock, the new client must get it with a
-//! greater token. A second lock is only cached by the first client, so a revoke must reach it.
+//! Denying the lock only proves something if the service is running and knows the holder, so the lock is inspected
+//! first. Once the first client releases the lock, the new client must be granted it with a higher token. The first
+//! client merely caches a second lock, so a revoke must reach it.
 
 use std::time::Duration;
 
@@ -12,9 +12,9 @@ use super::cluster::{Cluster, DEADLINE};
 use super::failure::{Checked, disturbed, wrong};
 use super::storm::connect;
 
-/// Longer than any outage of a scenario.
+/// Longer than any outage in a scenario.
 const LEASE: Duration = Duration::from_secs(60);
-/// Time for which the new client tries to get the lock.
+/// How long the new client tries to acquire the lock.
 const TRY: Duration = Duration::from_millis(300);
 const HELD: &str = "keeper/held";
 const IDLE: &str = "keeper/idle";
@@ -32,7 +32,7 @@ impl Keeper {
     /// Acquires both locks.
     ///
     /// # Errors
-    /// The client does not get them.
+    /// Fails if the locks are not granted.
     pub async fn start(cluster: &Cluster) -> Checked<Keeper> {
         let client = connect(&cluster.endpoints(), "keeper", LEASE).await?;
         let held = client.acquire_timeout(HELD, Mode::Exclusive, DEADLINE).await?;
@@ -43,17 +43,17 @@ impl Keeper {
     /// Checks that the service executes a command.
     ///
     /// # Errors
-    /// The service does not execute it.
+    /// Fails if the service does not execute it.
     pub async fn is_served(&mut self) -> Checked<()> {
         let name = self.next_errand();
         drop(self.client.acquire_timeout(name, Mode::Exclusive, DEADLINE).await?);
         Ok(())
     }
 
-    /// Checks that the service executes no command for this time.
+    /// Checks that the service executes no command for this long.
     ///
     /// # Errors
-    /// The service executes a command.
+    /// Fails if the service executes a command.
     pub async fn is_not_served(&mut self, timeout: Duration) -> Checked<()> {
         let name = self.next_errand();
         match self.client.acquire_timeout(name, Mode::Exclusive, timeout).await {
@@ -68,10 +68,10 @@ impl Keeper {
         format!("keeper/errand/{}", self.errands)
     }
 
-    /// Checks that a new client does not get the held lock.
+    /// Checks that a new client cannot acquire the held lock.
     ///
     /// # Errors
-    /// It gets the lock, or the service does not know the holder.
+    /// Fails if the new client acquires the lock, or if the service does not know the holder.
     pub async fn still_holds(&self, cluster: &Cluster) -> Checked<()> {
         let fresh = connect(&cluster.endpoints(), "fresh", LEASE).await?;
         self.refuses(&fresh).await?;
@@ -98,11 +98,10 @@ impl Keeper {
         }
     }
 
-    /// Checks that a new client gets nothing while the locks are held, and both after their
-    /// release.
+    /// Checks that a new client is granted neither lock while they are held, and both once they are released.
     ///
     /// # Errors
-    /// The new client gets a lock too early, or does not get one after the release.
+    /// Fails if the new client is granted a lock too early, or is not granted one after the release.
     pub async fn hand_over(self, cluster: &Cluster) -> Checked<()> {
         let fresh = connect(&cluster.endpoints(), "fresh", LEASE).await?;
         self.refuses(&fresh).await?;

@@ -10,7 +10,7 @@ use super::cluster::Blow;
 use super::failure::{Checked, wrong};
 use super::stage::{Programs, Stage, Way};
 
-/// Time for which a client looks for a primary that does not exist.
+/// How long a client looks for a primary that does not exist.
 const NO_PRIMARY_WITHIN: Duration = Duration::from_secs(1);
 
 /// Scenario 8: no member dies.
@@ -28,7 +28,7 @@ pub(super) async fn backup_dies(programs: Programs, way: Way) -> Checked<()> {
     stage.finish(&view(1, [1])).await
 }
 
-/// Scenario 10: a backup dies and returns.
+/// Scenario 10: a backup dies and comes back.
 pub(super) async fn backup_returns(programs: Programs, way: Way) -> Checked<()> {
     let mut stage = Stage::stormy(&programs, way, 3).await?;
     stage.stop(3).await?;
@@ -48,15 +48,14 @@ pub(super) async fn primary_dies(programs: Programs, way: Way) -> Checked<()> {
     stage.finish(&expected).await
 }
 
-/// Scenario 12: the primary dies after the first acknowledgement. Ops that a majority has are not
-/// lost, and they are not executed twice if clients send them again.
+/// Scenario 12: the primary dies after the first acknowledgement. Ops that a majority has stored are not lost, and are
+/// not executed twice if clients resend them.
 pub(super) async fn primary_dies_after_first_ack(programs: Programs, way: Way) -> Checked<()> {
     let mut stage = Stage::stormy(&programs, way, 3).await?;
     stage.cluster.arm(1, BreakPoint::AfterFirstAck)?;
     stage.cluster.died_at_break_point(&[1]).await?;
     let expected = if way.pause.is_zero() {
-        // Member 1 may return before the others have a new view, and may become primary of the next
-        // view.
+        // Member 1 may come back before the others have formed a new view, and may become its primary.
         stage.restart(1).await?;
         view(2, [1, 2, 3])
     } else {
@@ -69,7 +68,7 @@ pub(super) async fn primary_dies_after_first_ack(programs: Programs, way: Way) -
     stage.finish(&expected).await
 }
 
-/// Scenario 13: a backup dies when an entry is durable and not acknowledged.
+/// Scenario 13: a backup dies when an entry is durable but not yet acknowledged.
 pub(super) async fn backup_dies_before_ack(programs: Programs, way: Way) -> Checked<()> {
     let mut stage = Stage::stormy(&programs, way, 3).await?;
     stage.cluster.arm(3, BreakPoint::BeforeAck)?;
@@ -109,8 +108,8 @@ pub(super) async fn backup_dies_entering(programs: Programs, way: Way) -> Checke
 /// Scenario 15, with five members: the primary hands over, and its successor dies as it enters its
 /// view.
 pub(super) async fn next_primary_dies_entering(programs: Programs, way: Way) -> Checked<()> {
-    // There is no load before the hand-over. All members are therefore equally advanced, and the
-    // one with the lowest number becomes primary.
+    // There is no load before the handover, so all members are equally up to date and the one with the lowest number
+    // becomes primary.
     let mut stage = Stage::quiet(&programs, way, 5).await?;
     stage.serves().await?;
     stage.cluster.arm(2, BreakPoint::OnEnterView)?;
@@ -118,7 +117,7 @@ pub(super) async fn next_primary_dies_entering(programs: Programs, way: Way) -> 
     stage.cluster.send(1, Blow::Term)?;
     stage.cluster.died_at_break_point(&[2]).await?;
     if way.blow == Blow::Kill {
-        // The process may have ended already.
+        // The process may have exited already.
         drop(stage.cluster.send(1, Blow::Kill));
     }
     stage.cluster.ended(1).await?;

@@ -1,4 +1,4 @@
-//! The five tests of the labs' lock tester, with an oracle that checks each grant.
+//! The five tests from the MIT labs' lock tester, with an oracle that checks every grant.
 //!
 //! Each test uses six clients with one session each.
 
@@ -16,21 +16,21 @@ use super::storm::connect;
 /// Number of clients, as in the labs.
 const CLIENTS: usize = 6;
 
-/// Settings of the tests.
+/// The test settings.
 #[derive(Clone, Debug)]
 pub struct LockTestSettings {
-    /// Where the servers are.
+    /// Server addresses.
     pub endpoints: Vec<String>,
-    /// Number of times that each task of tests 3 to 5 acquires the lock. 10 in the labs.
+    /// How many times each task in tests 3 to 5 acquires the lock. The labs use 10.
     pub rounds: u32,
-    /// Time for which test 2 holds the lock. 1 s in the labs.
+    /// How long test 2 holds the lock. The labs use 1 s.
     pub hold: Duration,
     /// The clients' lease.
     pub lease: Duration,
 }
 
 impl LockTestSettings {
-    /// The settings of the labs.
+    /// The settings that the labs use.
     pub fn new(endpoints: Vec<String>) -> Self {
         LockTestSettings { endpoints, rounds: 10, hold: Duration::from_secs(1), lease: Duration::from_secs(10) }
     }
@@ -48,7 +48,7 @@ pub const LOCK_TESTS: [(u32, &str); 5] = [
 /// Runs one test.
 ///
 /// # Errors
-/// Two holders at once, a token that does not increase, or a lock that is not granted in time.
+/// Fails if a lock has two holders at once, a token does not increase, or a lock is not granted in time.
 pub async fn run_lock_test(number: u32, settings: &LockTestSettings) -> Checked<()> {
     let mut clients = Vec::new();
     for index in 0..CLIENTS {

@@ -1,14 +1,14 @@
 //! Scenarios with real server processes that are killed at chosen moments.
 //!
-//! The yfs labs (MIT 6.824) have two testers: `lock_tester` with clients that compete for locks,
-//! and `rsm_tester` with seventeen scenarios in which replicas die. Both pass with some wrong
-//! servers, because they only count the members of views and look at one word of output. Here each
-//! scenario states its exact result. At its end, all live members must have executed the same ops
-//! with the same state. A new client must be refused held locks and get released ones.
+//! The yfs labs (MIT 6.824) have two testers: `lock_tester`, whose clients compete for locks, and `rsm_tester`, with
+//! seventeen scenarios in which replicas die. Some incorrect servers pass both, because the testers only count the
+//! members of each view and check one word of output. Here, each scenario specifies its exact result. At the end, all
+//! live members must have executed the same ops and reached the same state, and a new client must be denied held locks
+//! and granted released ones.
 //!
-//! - [`Cluster`] starts, kills and queries members. They run `lock-server-under-test`, the lock
-//!   server with break points at which a member dies or is cut off.
-//! - [`Storm`] produces load, and its [`Oracle`] knows all holders without asking the service.
+//! - [`Cluster`] starts, kills and queries members. They run `lock-server-under-test`, a lock server with breakpoints
+//!   at which a member dies or is cut off.
+//! - [`Storm`] generates load, and its [`Oracle`] tracks all holders without asking the service.
 //! - [`Keeper`] holds a lock throughout a scenario.
 //! - [`demo`] uses the same clusters to show one part of the design step by step.
 //! - `tests/src/lab/README.md` describes all [`SCENARIOS`].
@@ -17,8 +17,8 @@
 //!
 //! - Messages are not lost or reordered, except by a partition. The simulator covers that.
 //! - Linux only, because each cluster has its own loopback address.
-//! - A member that gets no CPU time for more than 2 s causes a view change. The scenario then fails
-//!   without an error of the servers.
+//! - A member that gets no CPU time for more than 2 s causes a view change, which fails the scenario through no fault
+//!   of the servers.
 #![expect(
     clippy::disallowed_methods,
     reason = "these tests run real processes in real time; the bans are for the simulator"

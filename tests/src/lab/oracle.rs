@@ -1,10 +1,10 @@
-//! Checks the holders of locks without asking the service.
+//! Checks lock holders without asking the service.
 //!
-//! A client enters a lock after the grant and leaves before the release. So a client that is
-//! entered and has a valid guard really holds the lock. Tokens are compared under one mutex in the
-//! order of entering. An exclusive grant must have a greater token than all earlier grants to other
-//! clients. Shared grants overlap, so their tokens must only be greater than that of the last
-//! exclusive grant to another client. A client that uses its cached lock again has the same token.
+//! A client enters the oracle after a grant and leaves it before the release, so a client that has entered and has a
+//! valid guard really does hold the lock. Tokens are compared under one mutex, in the order of entry. An exclusive
+//! grant must have a higher token than all earlier grants to other clients. Shared grants overlap, so their tokens only
+//! need to be higher than that of the last exclusive grant to another client. A client that reuses its cached lock
+//! keeps the same token.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,7 +13,7 @@ use lock_client::{LockGuard, Mode};
 
 use super::failure::{Checked, wrong};
 
-/// All locks of a test; cheap to clone.
+/// All the locks in a test. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Oracle(Arc<Mutex<BTreeMap<String, Lock>>>);
 
@@ -21,7 +21,7 @@ pub struct Oracle(Arc<Mutex<BTreeMap<String, Lock>>>);
 struct Lock {
     next: u64,
     holders: BTreeMap<u64, (u64, Arc<LockGuard>)>,
-    /// Greatest tokens of each client.
+    /// Each client's highest tokens.
     tokens: BTreeMap<u64, Tokens>,
 }
 
@@ -31,7 +31,7 @@ struct Tokens {
     exclusive: u64,
 }
 
-/// A lock that was entered. Dropping it leaves the oracle and then releases the lock.
+/// A lock that is registered with the oracle. Dropping it leaves the oracle and then releases the lock.
 #[derive(Debug)]
 pub struct Held {
     oracle: Oracle,
@@ -59,7 +59,7 @@ impl Oracle {
     /// Records that the client was granted a lock, and checks the grant.
     ///
     /// # Errors
-    /// Another client holds the lock in a conflicting mode, or the token is too small.
+    /// Fails if another client holds the lock in a conflicting mode, or if the token is too low.
     pub fn enter(&self, client: u64, guard: LockGuard) -> Checked<Held> {
         let name = guard.name().to_string();
         let token = guard.token().0;

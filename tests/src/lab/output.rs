@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use rustix::fs::{Mode, OFlags, fcntl_setfl};
 
-/// Interval at which the pipe is emptied.
+/// Interval at which the pipe is drained.
 const RELAY_EVERY: Duration = Duration::from_millis(20);
-/// Byte that fills the pipe. Logs do not contain it.
+/// The byte used to fill the pipe, which never occurs in logs.
 const FILLER: u8 = 0;
 
-/// The pipe of one member, for all its runs.
+/// One member's pipe, which is reused across restarts.
 #[derive(Debug)]
 pub(super) struct Output {
     writer: PipeWriter,

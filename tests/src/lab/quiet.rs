@@ -1,7 +1,6 @@
 //! Scenarios 0 to 7: view changes without load.
 //!
-//! Views in the labs shrink and grow. These views do not, because a member that is down stays
-//! listed.
+//! In the MIT labs, views shrink and grow. Ours do not, because a member that is down stays listed.
 
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use super::cluster::Blow;
 use super::failure::{Checked, wrong};
 use super::stage::{Programs, Stage, Way};
 
-/// Several ticks. A primary can still hand over to a member that it has heard within the last tick.
+/// Several ticks, because a primary can still hand over to a member that it has heard from within the last tick.
 const SILENCE: Duration = Duration::from_millis(100);
 
 /// Scenario 0: the members start.
@@ -41,7 +40,7 @@ pub(super) async fn primary_dies(programs: Programs, way: Way) -> Checked<()> {
     stage.finish(&expected).await
 }
 
-/// Scenario 3: a backup dies and returns.
+/// Scenario 3: a backup dies and comes back.
 pub(super) async fn backup_returns(programs: Programs, way: Way) -> Checked<()> {
     let mut stage = Stage::quiet(&programs, way, 3).await?;
     stage.stop(3).await?;
@@ -80,7 +79,7 @@ pub(super) async fn majority_is_lost_twice(programs: Programs, way: Way) -> Chec
 pub(super) async fn proposer_dies_after_prepare(programs: Programs, way: Way) -> Checked<()> {
     let mut stage = Stage::quiet(&programs, way, 3).await?;
     if way.blow == Blow::Term {
-        // Member 1 proposes a view because it hands over. Member 2 has promised.
+        // Member 1 proposes a view because it is handing over. Member 2 has promised.
         stage.stop(3).await?;
         stage.cluster.arm(1, BreakPoint::BetweenPrepareAndAccept)?;
         stage.cluster.send(1, Blow::Term)?;
@@ -88,8 +87,7 @@ pub(super) async fn proposer_dies_after_prepare(programs: Programs, way: Way) ->
         stage.stands_still().await?;
         stage.restart(3).await?;
     } else {
-        // Members 2 and 3 propose a view because the primary is dead. The first one to reach the
-        // break point dies.
+        // Members 2 and 3 propose a view because the primary is dead. The first to reach the breakpoint dies.
         stage.cluster.arm(2, BreakPoint::BetweenPrepareAndAccept)?;
         stage.cluster.arm(3, BreakPoint::BetweenPrepareAndAccept)?;
         stage.stop(1).await?;
@@ -115,8 +113,8 @@ pub(super) async fn voters_restart_after_accept(programs: Programs, way: Way) ->
     voted_value_is_decided(&programs, way, true).await
 }
 
-/// Member 1 hands over while member 2 is down, so it proposes member 3: the next of the equally
-/// advanced members. A proposal that ignored the accepted value would usually name member 2.
+/// Member 1 hands over while member 2 is down, so it proposes member 3, the next of the equally up-to-date members. A
+/// proposal that ignored the accepted value would usually pick member 2.
 async fn voted_value_is_decided(programs: &Programs, way: Way, restart_voters: bool) -> Checked<()> {
     let mut stage = Stage::quiet(programs, way, 4).await?;
     stage.stop(2).await?;

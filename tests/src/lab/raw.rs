@@ -1,8 +1,7 @@
-//! A session without the client library. It sends exactly what a test asks for, and fetches no
-//! notices.
+//! A session that bypasses the client library. It sends exactly what a test asks for, and fetches no notices.
 //!
-//! The client library repairs losses so well that a test cannot cause them. With this session, no
-//! revoke reaches the holder, and an old request can be sent to a new primary.
+//! The client library recovers from lost messages so well that a test cannot provoke a loss through it. With this
+//! session, no revoke reaches the holder, and an old request can be sent to a new primary.
 
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use wire::{Hello, Role};
 use super::cluster::{Cluster, DEADLINE, POLL};
 use super::failure::{Checked, Failure, disturbed, wrong};
 
-/// Timeout of a call and of a connection attempt.
+/// Timeout for a call or a connection attempt.
 const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 const LEASE: Duration = Duration::from_secs(3600);
 
@@ -42,7 +41,7 @@ impl RawSession {
         Ok(RawSession { endpoints, session: opened.session, stamp: 0 })
     }
 
-    /// Sends the request with this number to the primary until it is answered.
+    /// Resends the request with this number to the primary until it is answered.
     pub(super) async fn request(&self, number: u64, command: Command) -> Checked<Outcome> {
         let request = Request { number: RequestNumber(number), command };
         let submission = Submission { session: self.session, floor: RequestNumber(1), requests: vec![request] };
@@ -57,7 +56,7 @@ impl RawSession {
         }
     }
 
-    /// Acquires `count` locks with names of maximum length and keeps them.
+    /// Acquires and keeps `count` locks with maximum-length names.
     pub(super) async fn take_long_names(&self, count: u64) -> Checked<()> {
         for first in (1..=count).step_by(SUBMISSION_MAX_REQUESTS) {
             let last = count.min(first + SUBMISSION_MAX_REQUESTS as u64 - 1);

@@ -1,4 +1,4 @@
-//! Common start and end of all scenarios.
+//! The setup and teardown shared by all scenarios.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use super::failure::{Checked, disturbed, wrong};
 use super::keeper::Keeper;
 use super::storm::{Storm, StormSettings};
 
-/// Programs that the lab runs.
+/// The binaries that the lab runs.
 #[derive(Clone, Debug)]
 pub struct Programs {
-    /// The lock server, with break points.
+    /// The lock server, with breakpoints.
     pub server: PathBuf,
     /// The lock tester, used as a client that can be killed.
     pub lock_tester: PathBuf,
@@ -25,7 +25,7 @@ pub struct Programs {
 pub struct Way {
     /// How members are stopped.
     pub blow: Blow,
-    /// Pause between the end of a member and its next start.
+    /// Delay between a member's exit and its restart.
     pub pause: Duration,
 }
 
@@ -38,9 +38,9 @@ pub(super) struct Stage {
     pub(super) way: Way,
 }
 
-/// Grants between two steps of a scenario.
+/// Number of grants between two steps of a scenario.
 const SOME_GRANTS: u64 = 150;
-/// Longest wait for a grant if the primary does not change.
+/// Maximum wait for a grant if the primary does not change.
 const NO_INTERRUPTION: Duration = Duration::from_secs(10);
 
 impl Stage {
@@ -70,20 +70,20 @@ impl Stage {
         Ok(())
     }
 
-    /// Stops a member in this scenario's variant.
+    /// Stops a member in the way that this variant specifies.
     pub(super) async fn stop(&mut self, id: u64) -> Checked<()> {
         self.cluster.stop(id, self.way.blow).await
     }
 
-    /// Starts a member again after the variant's pause.
+    /// Restarts a member after the variant's delay.
     pub(super) async fn restart(&mut self, id: u64) -> Checked<()> {
         sleep(self.way.pause).await;
         self.cluster.launch(id)
     }
 
-    /// Checks that the service commits and clients get locks.
+    /// Checks that the service commits ops and that clients are granted locks.
     pub(super) async fn serves(&mut self) -> Checked<()> {
-        // Clients may use cached locks. A new lock needs a commit.
+        // The load may be running on cached locks, whereas a new lock needs a commit.
         self.keeper.is_served().await?;
         match &self.storm {
             Some(storm) => storm.progress(SOME_GRANTS).await,
@@ -91,7 +91,7 @@ impl Stage {
         }
     }
 
-    /// Checks that the service commits at once and that clients were granted locks all the time.
+    /// Checks that the service commits immediately, and that clients were granted locks without interruption.
     pub(super) async fn serves_without_interruption(&mut self) -> Checked<()> {
         let asked_at = Instant::now();
         self.keeper.is_served().await?;
@@ -115,8 +115,7 @@ impl Stage {
         cluster.has_no_primary_among(&cluster.live()).await
     }
 
-    /// Waits until all running members serve in this view. With load, states are compared only at
-    /// the end.
+    /// Waits until all running members are active in this view. Under load, states are only compared at the end.
     pub(super) async fn agrees(&self, expected: &Expected) -> Checked<Agreed> {
         match &self.storm {
             Some(_) => self.cluster.agree(expected).await,
@@ -124,8 +123,8 @@ impl Stage {
         }
     }
 
-    /// End of each scenario: the load found no error, all live members have the same state, and a
-    /// new client gets exactly the free locks.
+    /// The final checks of every scenario: the load found no errors, all live members have the same state, and a new
+    /// client is granted exactly the free locks.
     pub(super) async fn finish(mut self, expected: &Expected) -> Checked<()> {
         if let Some(storm) = self.storm.take() {
             let report = storm.stop().await?;

@@ -1,8 +1,7 @@
-//! Reads from a member's log how its last start went: what its store contained, and how it caught
-//! up.
+//! Parses a member's log to find out how its last start went: what its store contained, and how it caught up.
 //!
-//! A missing or malformed field is an error. The figures are compared with what the test knows:
-//! which member started, when, and how far the cluster was.
+//! A missing or malformed field is an error. The numbers are compared with what the test knows: which member started,
+//! when, and how far the cluster had progressed.
 
 use std::time::Duration;
 
@@ -11,60 +10,60 @@ use rsm::Durability;
 use super::cluster::Cluster;
 use super::failure::{Checked, wrong};
 
-/// Content of a store, as its member reports it.
+/// A store's contents, as reported by its member.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Found {
     /// A [`nvm_log::Outcome`].
     pub outcome: String,
-    /// Op of the snapshot, or 0 without one.
+    /// The snapshot's op, or 0 if there is no snapshot.
     pub snapshot_op: u64,
     /// Size of the snapshot.
     pub snapshot_bytes: u64,
-    /// Last op of the log or of the snapshot.
+    /// The last op in the log or the snapshot.
     pub last_op: u64,
     /// Bytes of the log that were read and verified.
     pub scanned_bytes: u64,
     /// Bytes of the log that were not read, because the snapshot covers them.
     pub skipped_bytes: u64,
-    /// Entries above the snapshot.
+    /// Entries after the snapshot.
     pub replayed_entries: u64,
-    /// Time to open and read the store.
+    /// Time taken to open and read the store.
     pub elapsed: Duration,
 }
 
-/// How a member caught up, as it reports it.
+/// How a member caught up, as reported by the member.
 #[derive(Clone, Debug, PartialEq)]
 pub struct CaughtUp {
-    /// Last op at its start.
+    /// The last op that it had at startup.
     pub had_op: u64,
-    /// Op of a received snapshot, or 0 without one.
+    /// The op of the snapshot that it received, or 0 if it received none.
     pub installed_op: u64,
     /// Size of this snapshot.
     pub installed_bytes: u64,
-    /// Entries received since its start.
+    /// Entries received since startup.
     pub appended_entries: u64,
-    /// Last op that it had executed when it had caught up.
+    /// The last op that it had executed by the time it caught up.
     pub executed_op: u64,
-    /// Time from its start to its first acknowledgement. A primary has none.
+    /// Time from startup to its first acknowledgement, or `None` for a primary.
     pub first_ack: Option<Duration>,
-    /// Time since its start.
+    /// Time since startup.
     pub elapsed: Duration,
 }
 
-/// Report about one start.
+/// A member's report on one start.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Return {
-    /// `None` if it started without memory, as a new incarnation.
+    /// `None` if it started with no stored state, as a new incarnation.
     pub found: Option<Found>,
     /// How it caught up.
     pub caught_up: CaughtUp,
 }
 
 impl Return {
-    /// Parses what a member logged since its start. Returns `None` until it has caught up.
+    /// Parses what a member has logged since it started. Returns `None` until it has caught up.
     ///
     /// # Errors
-    /// A line is missing or malformed.
+    /// Fails if a line is missing or malformed.
     pub fn parse(log: &str) -> Checked<Option<Return>> {
         let line_with = |text: &str| log.lines().rfind(|line| line.contains(text));
         let Some(line) = line_with(" caught up ") else { return Ok(None) };
@@ -96,11 +95,10 @@ impl Return {
         Ok(Some(Return { found, caught_up }))
     }
 
-    /// Compares the report with the mode, the time since the start, and what the member had
-    /// executed before.
+    /// Checks the report against the mode, the time since startup, and what the member had executed before.
     ///
     /// # Errors
-    /// The report does not fit.
+    /// Fails if the report is inconsistent with them.
     pub fn is_sane(&self, remembers: bool, since_start: Duration, executed_before: u64) -> Checked<()> {
         let Return { found, caught_up } = self;
         let in_time = |time: Duration| time > Duration::ZERO && time <= since_start;
@@ -111,7 +109,7 @@ impl Return {
                     && matches!(found.outcome.as_str(), "Clean" | "Torn" | "Uncertain")
                     && found.last_op > 0
                     && found.last_op >= found.snapshot_op
-                    // An entry contains one op or more.
+                    // An entry contains at least one op.
                     && found.last_op - found.snapshot_op >= found.replayed_entries
                     && (found.last_op > found.snapshot_op) == (found.replayed_entries > 0)
                     && caught_up.had_op == found.last_op
@@ -135,7 +133,7 @@ impl Return {
     }
 }
 
-/// Whether the log survives the end of its process.
+/// Whether the log survives when its process exits.
 pub(crate) fn outlives_process(mode: Durability) -> bool {
     mode != Durability::EpochSs
 }
@@ -144,13 +142,12 @@ impl Cluster {
     /// Length of a member's log file in bytes.
     ///
     /// # Errors
-    /// The file does not exist.
+    /// Fails if the file does not exist.
     pub fn log_bytes(&self, id: u64) -> Checked<u64> {
         Ok(std::fs::metadata(self.log(id))?.len())
     }
 
-    /// Report about a start that began at this length of the log file. `None` until the member has
-    /// caught up.
+    /// The report on a start that began when the log file had this length, or `None` until the member has caught up.
     ///
     /// # Errors
     /// See [`Return::parse`].

@@ -1,8 +1,7 @@
-//! Load: clients that compete for a few locks while members die.
+//! A load generator: clients that compete for a few locks while members die.
 //!
-//! Each grant is checked by the [`Oracle`] first. An error of one client ends the load, and
-//! [`Storm::progress`] or [`Storm::stop`] returns it. The longest gap between two grants is
-//! measured over all clients together.
+//! Every grant is first checked by the [`Oracle`]. An error in any client stops the load, and is returned by
+//! [`Storm::progress`] or [`Storm::stop`]. The longest gap between grants is measured across all clients.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -16,19 +15,19 @@ use super::cluster::{DEADLINE, POLL};
 use super::failure::{Checked, Failure, disturbed, wrong};
 use super::oracle::Oracle;
 
-/// Time for which a user holds a lock.
+/// How long a user holds a lock.
 const HOLD: Duration = Duration::from_millis(1);
 /// One in this many acquires is shared.
 const SHARED_EVERY: u64 = 4;
 
-/// Settings of the load.
+/// The load settings.
 #[derive(Clone, Debug)]
 pub struct StormSettings {
-    /// Number of clients with one session each.
+    /// Number of clients, each with its own session.
     pub clients: u64,
     /// Number of locks.
     pub locks: u64,
-    /// Lease of the clients.
+    /// The clients' lease.
     pub lease: Duration,
     /// Prefix of the lock names.
     pub prefix: String,
@@ -40,7 +39,7 @@ impl Default for StormSettings {
     }
 }
 
-/// Running load.
+/// A running load generator.
 #[derive(Debug)]
 pub struct Storm {
     shared: Arc<Shared>,
@@ -76,7 +75,7 @@ impl Storm {
     /// Connects the clients and starts them.
     ///
     /// # Errors
-    /// A client cannot connect.
+    /// Fails if a client cannot connect.
     pub async fn start(endpoints: &[String], settings: &StormSettings) -> Checked<Storm> {
         let mut clients = Vec::new();
         for number in 0..settings.clients {
@@ -125,7 +124,7 @@ impl Storm {
     /// Waits for this many more grants.
     ///
     /// # Errors
-    /// The grants do not come in time, or a client found an error.
+    /// Fails if the grants do not arrive in time, or if a client found an error.
     pub async fn progress(&self, more: u64) -> Checked<()> {
         let target = self.grants() + more;
         let mut seen = 0;
@@ -152,7 +151,7 @@ impl Storm {
     /// Checks that no gap since [`Storm::measure_from_now`] was longer than `most`.
     ///
     /// # Errors
-    /// A gap was longer.
+    /// Fails if a gap was longer.
     pub fn was_never_without_grants_for(&self, most: Duration) -> Checked<()> {
         let gap = self.longest_gap();
         if gap > most { disturbed(format!("no lock was granted for {gap:?}, {most:?} is allowed")) } else { Ok(()) }
@@ -161,7 +160,7 @@ impl Storm {
     /// Lets the users finish and closes the clients.
     ///
     /// # Errors
-    /// A client found an error, or users do not finish.
+    /// Fails if a client found an error, or if the users do not finish.
     pub async fn stop(mut self) -> Checked<StormReport> {
         self.shared.stop.store(true, Ordering::Relaxed);
         let all_end = async { while self.tasks.join_next().await.is_some() {} };
@@ -190,7 +189,7 @@ impl Shared {
             self.granted();
             sleep(HOLD).await;
             drop(held);
-            // Gives other tasks of this thread a chance to use the locks that they were granted.
+            // Give the other tasks on this thread a chance to use the locks that they were granted.
             tokio::task::yield_now().await;
         }
         Ok(())

@@ -14,7 +14,7 @@ type Run = fn(Programs, Way) -> Pin<Box<dyn Future<Output = Checked<()>>>>;
 /// A scenario.
 #[derive(Clone, Copy, Debug)]
 pub struct Scenario {
-    /// 0 to 16 as in the labs, then our own.
+    /// 0 to 16 are numbered as in the MIT labs, and our own follow.
     pub number: u32,
     /// Situation and outcome.
     pub name: &'static str,
@@ -28,7 +28,7 @@ const TERM: Way = Way { blow: Blow::Term, pause: PAUSE };
 const TERM_AT_ONCE: Way = Way { blow: Blow::Term, pause: Duration::ZERO };
 const KILL: Way = Way { blow: Blow::Kill, pause: PAUSE };
 const KILL_AT_ONCE: Way = Way { blow: Blow::Kill, pause: Duration::ZERO };
-/// For scenarios that stop no member, or only at a break point.
+/// For scenarios that never stop a member, or only stop one at a breakpoint.
 const ONCE: &[Way] = &[TERM];
 const BOTH: &[Way] = &[TERM, KILL_AT_ONCE];
 const ALL: &[Way] = &[TERM, TERM_AT_ONCE, KILL, KILL_AT_ONCE];
@@ -91,9 +91,9 @@ pub const SCENARIOS: [Scenario; 23] = [
 pub struct Verdict {
     /// What went wrong.
     pub failure: Option<Failure>,
-    /// Time of the run.
+    /// How long the run took.
     pub took: Duration,
-    /// Ends of the members' logs after a failure.
+    /// The tails of the members' logs, after a failure.
     pub last_words: String,
 }
 

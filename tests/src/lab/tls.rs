@@ -7,17 +7,17 @@ use lock_client::{Builder, LockClient, Tls, TlsFiles};
 use super::cluster::Cluster;
 use super::failure::{Checked, Failure, wrong};
 
-/// Name in the certificate of ordinary clients.
+/// The name in ordinary clients' certificates.
 const CLIENT: &str = "lab";
-/// Name in the certificate of the clients that have a small quota.
+/// The name in the certificates of clients with a small quota.
 const CLIENT_WITH_QUOTA: &str = "crowd";
 const DIR: &str = "certificates";
 
 impl Cluster {
-    /// Makes the following starts use TLS.
+    /// Makes all future member starts use TLS.
     ///
     /// # Errors
-    /// The certificates cannot be created.
+    /// Fails if the certificates cannot be created.
     pub fn secure(&mut self) -> Checked<()> {
         let dir = self.launcher.dir.path().join(DIR);
         let mut command = std::process::Command::new(&self.launcher.program.server);
@@ -35,7 +35,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Like [`Cluster::secure`], with quotas. Ordinary clients do not reach theirs. The clients of
+    /// Like [`Cluster::secure`], but with quotas. Ordinary clients never reach theirs, while clients from
     /// [`Cluster::client_with_quota`] share this number of lock entries.
     pub(crate) fn secure_with_quotas(&mut self, lock_entries: usize) -> Checked<()> {
         let path = self.launcher.dir.path().join("rules.toml");
@@ -55,7 +55,7 @@ quota = {{ lock-entries = {lock_entries} }}
         self.secure()
     }
 
-    /// The certificate of ordinary clients, if the members use TLS.
+    /// The certificate for ordinary clients, if the members use TLS.
     pub(crate) fn tls(&self) -> Option<Tls> {
         self.tls.clone()
     }
@@ -73,7 +73,7 @@ quota = {{ lock-entries = {lock_entries} }}
             .tls(Tls::client(files(&dir, CLIENT_WITH_QUOTA)).map_err(|error| Failure::Wrong(error.to_string()))?))
     }
 
-    /// Start of a command line that gives a client library its certificate. Empty without TLS.
+    /// The command-line prefix that passes a client library its certificate. Empty without TLS.
     pub(crate) fn tls_entrance(&self) -> Vec<String> {
         let Some(dir) = self.certificates() else { return Vec::new() };
         let TlsFiles { certificate, key, authority, .. } = files(&dir, CLIENT);

@@ -1,20 +1,20 @@
-//! Limits the tests that put load on real servers to one for each core.
+//! Limits the tests that put load on real servers to one per core.
 //!
-//! More tests than cores run at a time, because most tests wait. Members on an overloaded machine
-//! would suspect each other, and a test would find views that it does not expect.
+//! More tests run in parallel than there are cores, because most tests spend their time waiting. On an overloaded
+//! machine, members would suspect each other, and a test would see unexpected views.
 
 use std::sync::{Condvar, Mutex, PoisonError};
 
-/// Number of turns in this process.
+/// Number of turns currently taken in this process.
 static TAKEN: Mutex<usize> = Mutex::new(0);
 static ENDED: Condvar = Condvar::new();
 
-/// Permission to use a core, until it is dropped.
+/// Permission to use a core, which lasts until this is dropped.
 #[derive(Debug)]
 pub struct Turn(());
 
 impl Turn {
-    /// Waits until a core is free. The caller must not have a turn already.
+    /// Waits until a core is free. The caller must not already hold a turn.
     pub fn wait() -> Turn {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let taken = TAKEN.lock().and_then(|taken| ENDED.wait_while(taken, |taken| *taken >= cores));

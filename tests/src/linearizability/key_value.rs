@@ -1,5 +1,5 @@
-//! A replicated key-value store whose histories the checker judges. Commands and answers are lines
-//! of words.
+//! A replicated key-value store whose histories are checked for linearizability. Commands and answers are lines of
+//! words.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::register::{Action, Answer};
 
-/// The state machine of the store.
+/// The store's state machine.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Kv {
     values: BTreeMap<String, String>,
@@ -56,7 +56,7 @@ impl Application for Kv {
     fn executed(&mut self) {}
 }
 
-/// Request line of an operation on a key.
+/// The request line for an operation on a key.
 pub fn request(key: u64, action: &Action<String>) -> String {
     match action {
         Action::Get => format!("get {key}"),
@@ -69,7 +69,7 @@ pub fn request(key: u64, action: &Action<String>) -> String {
     }
 }
 
-/// Answer in this line, or `None` if it does not fit the operation.
+/// Parses the answer in this line. Returns `None` if it does not match the operation.
 pub fn answer(action: &Action<String>, line: &str) -> Option<Answer<String>> {
     let (word, value) = line.split_once(' ').unwrap_or((line, ""));
     match (action, word) {

@@ -4,16 +4,15 @@
 //! consistent with real time, gives the same answers. Clients of such a service cannot tell it from
 //! a single machine that never fails.
 //!
-//! An operation without an answer is **unknown**: its client died or learned that the outcome is
-//! unknown. It may take effect at any time after its call, or never. Once others have seen its
-//! effect, it stays.
+//! An operation without an answer is **unknown**: its client died or learned that the outcome is unknown. It may take
+//! effect at any time after its call, or never. Once others have seen its effect, that effect is permanent.
 //!
 //! - A [`History`] contains the calls and answers of all clients. Each key is checked separately,
 //!   because a history is linearizable if it is linearizable for each object (same paper, section
 //!   3.2).
-//! - [`check`] searches for the order. If there is none, a [`Violation`] reports the longest part
+//! - [`check`] searches for a valid order. If there is none, a [`Violation`] reports the longest part of the history
 //!   that has one.
-//! - [`locks`] uses the same search with a specification of locks.
+//! - [`locks`] uses the same search with a lock specification.
 //!
 //! # Limits of this implementation
 //!

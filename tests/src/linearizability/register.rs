@@ -14,9 +14,9 @@ pub enum Action<V> {
     Put(Option<V>),
     /// Writes `value` if the register contains `expected`.
     Cas {
-        /// Required content.
+        /// The required value.
         expected: Option<V>,
-        /// New content.
+        /// The new value.
         value: Option<V>,
     },
 }
@@ -24,23 +24,23 @@ pub enum Action<V> {
 /// Answer to an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer<V> {
-    /// Content of the register, as answer to a get.
+    /// The register's value, in answer to a get.
     Holds(Option<V>),
-    /// The register is written.
+    /// The register was written.
     Done,
     /// The register contains something else, so nothing was written.
     Differs,
 }
 
-/// One operation. All times of a history come from one clock or counter.
+/// One operation. All times in a history come from the same clock or counter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation<V> {
     /// What was asked for.
     pub action: Action<V>,
     /// Time of the call.
     pub called: u64,
-    /// Time and answer of the return, or `None` if the outcome is unknown. An operation that
-    /// returns at the time at which another is called counts as concurrent with it.
+    /// The return time and the answer, or `None` if the outcome is unknown. An operation that returns at the same time
+    /// as another is called counts as concurrent with it.
     pub returned: Option<(u64, Answer<V>)>,
 }
 
@@ -60,7 +60,7 @@ impl<K: Ord, V> History<K, V> {
     /// Adds an operation.
     ///
     /// # Panics
-    /// The operation returned before it was called.
+    /// Panics if the operation returned before it was called.
     pub fn add(&mut self, key: K, operation: Operation<V>) {
         let returned = operation.returned.as_ref().map_or(u64::MAX, |(returned, _)| *returned);
         assert!(operation.called <= returned, "called at {}, returned at {returned}", operation.called);
@@ -113,8 +113,7 @@ impl<V: Clone + Ord + Debug> Sought for Operation<V> {
 /// Checks whether the history is linearizable.
 ///
 /// # Errors
-/// The history is not linearizable, or the search gave up. The registers are checked in the order
-/// of their keys.
+/// Fails if the history is not linearizable, or if the search gave up. Registers are checked in key order.
 pub fn check<K: Ord + Debug, V: Clone + Ord + Debug>(history: &History<K, V>) -> Result<(), Violation> {
     for (key, operations) in history.registers() {
         seek(&format!("register {key:?}"), None, operations)?;

@@ -1,24 +1,24 @@
-//! The search for a sequential order (Wing and Gong 1993, with the memo of Lowe 2017).
+//! The search for a sequential order (Wing and Gong 1993, with the memoization of Lowe 2017).
 //!
-//! The order is built from its beginning. Any operation that was called before the first remaining
-//! return may come next, and each is tried. What can follow depends only on the set of placed
-//! operations and on the object's state. A combination that was seen before is not tried again.
+//! The order is built from the front. Any operation that was called before the earliest remaining return may come next,
+//! and each one is tried. What can follow depends only on the set of placed operations and the object's state, so a
+//! combination that has been seen before is not tried again.
 //!
-//! An unknown operation may be placed or omitted, which would lead to very many sets. Four rules
-//! avoid most of them:
+//! An unknown operation can be either placed or omitted, which would lead to a huge number of sets. Four rules avoid
+//! most of them:
 //!
 //! - An unknown operation is tried only where it changes the state and the next operation sees this
 //!   change.
-//! - If several in a row can be exchanged, only the order of their calls is tried.
-//! - Of several equal operations, the one called first is tried first.
+//! - If several consecutive ones commute, they are only tried in call order.
+//! - Among equal operations, the one that was called first is tried first.
 //! - If fewer unknown operations lead to the same answers and state, sets with more of them are
 //!   skipped.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
 
-/// Largest number of configurations for one object. This takes some hundred megabytes for a history
-/// of thousands of operations.
+/// Maximum number of configurations for one object. For a history of thousands of operations, this takes a few hundred
+/// megabytes.
 pub const CONFIGURATIONS_MAX: usize = 1 << 18;
 
 /// Why a history does not count as linearizable.
@@ -32,7 +32,7 @@ pub enum Violation {
         explained: usize,
         /// State of the object after these answers.
         state: String,
-        /// Answered operations. One of them would have to be next, but none fits the state.
+        /// The answered operations that would have to come next. None of them is consistent with the state.
         next: Vec<String>,
     },
     /// The search gave up.
@@ -63,7 +63,7 @@ pub(super) trait Sought: fmt::Display {
     /// State of the object.
     type State: Clone + Ord + Debug;
 
-    /// Time of the call. The operation takes effect no earlier.
+    /// The call time. The operation cannot take effect before this.
     fn called(&self) -> u64;
     /// Time by which the operation took effect, or `None` if its outcome is unknown.
     fn returned(&self) -> Option<u64>;
@@ -73,7 +73,7 @@ pub(super) trait Sought: fmt::Display {
     fn is_too_late(&self, _: &Self::State) -> bool {
         false
     }
-    /// Whether two unknown operations differ only in the time of their calls.
+    /// Whether two unknown operations differ only in their call times.
     fn does_as(&self, other: &Self) -> bool;
 }
 
@@ -90,7 +90,7 @@ type Bits = Vec<u64>;
 struct Configuration<S> {
     /// All answered operations in words before this one are placed.
     word: usize,
-    /// The following words, up to the last one that is not zero.
+    /// The following words, up to the last non-zero one.
     explained: Bits,
     state: S,
     unseen: Option<Unseen<S>>,
@@ -103,7 +103,7 @@ struct Unseen<S> {
     state_before: S,
 }
 
-/// One step of the search, for going back.
+/// One step of the search, kept for backtracking.
 #[derive(Debug)]
 struct Step<S> {
     operation: usize,
@@ -114,24 +114,24 @@ struct Step<S> {
 
 #[derive(Debug)]
 struct Search<'a, O: Sought> {
-    /// Answered operations first. Each part is sorted by the time of the call.
+    /// Answered operations come first. Each part is sorted by call time.
     operations: Vec<&'a O>,
     answered: usize,
     /// For each unknown operation, the previous equal one.
     twins: Vec<Option<usize>>,
-    /// Placed answered operations.
+    /// The answered operations that have been placed.
     explained: Bits,
-    /// Placed unknown operations.
+    /// The unknown operations that have been placed.
     unknown: Bits,
     state: O::State,
     unseen: Option<Unseen<O::State>>,
-    /// Number of placed answered operations.
+    /// Number of answered operations that have been placed.
     count: usize,
     /// All answered operations below this index are placed.
     low: usize,
     /// No operation from this index on is placed.
     end: usize,
-    /// Largest number of placed answered operations, with its configuration.
+    /// The most answered operations placed so far, and the configuration that achieved it.
     furthest: (usize, Configuration<O::State>),
 }
 
@@ -212,7 +212,7 @@ impl<'a, O: Sought> Search<'a, O> {
         bits[place / 64] ^= 1 << (place % 64);
     }
 
-    /// Answered operations that may come next, and the time of the first return among them.
+    /// The answered operations that may come next, and the earliest return time among them.
     fn overlapping(&self) -> (Vec<usize>, u64) {
         let mut first_return = u64::MAX;
         let mut overlapping = Vec::new();
@@ -246,8 +246,8 @@ impl<'a, O: Sought> Search<'a, O> {
         })
     }
 
-    /// Whether the operation may be placed here. If the operation before it is unknown, this one
-    /// must depend on its effect. If the two can also be exchanged, only one order is allowed.
+    /// Whether the operation may be placed here. If the previous operation is unknown, this one must depend on its
+    /// effect. If the two also commute, only one order is allowed.
     fn sees(&self, operation: usize, state: &O::State) -> bool {
         let Some(Unseen { operation: unknown, state_before }) = &self.unseen else { return true };
         let Some(without) = self.operations[operation].execute(state_before) else { return true };

@@ -8,18 +8,18 @@
 //! | Of two committed logs, one is a prefix of the other. | S3, S9 |
 //! | The primary of a view holds everything committed in lower views. | S4 |
 //!
-//! No invariant depends on the order of events. A commit of view 1 is also checked if it becomes
-//! known after view 2 serves.
+//! No invariant depends on the order of events. A commit in view 1 is checked even if it only becomes known after view
+//! 2 is active.
 
 use paxos::Decree;
 use rsm::{Entry, Identity, View, Viewstamp};
 
-/// A log from some op on.
+/// A log, starting from some op.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct History {
-    /// Last op before it, which a snapshot covers.
+    /// The last op before the log, which a snapshot covers.
     pub base: u64,
-    /// Viewstamps of the log.
+    /// The log's viewstamps.
     pub viewstamps: Vec<Viewstamp>,
 }
 
@@ -41,11 +41,11 @@ pub enum Fact {
     Serves {
         /// The view.
         view: u64,
-        /// Store of the member.
+        /// The member's store.
         who: Identity,
-        /// Run of its process.
+        /// Which run of its process this is.
         run: u8,
-        /// Log of the member at that time.
+        /// The member's log at that time.
         log: History,
     },
 }
@@ -82,7 +82,7 @@ pub(super) fn conflict(one: &Fact, other: &Fact) -> Option<String> {
     }
 }
 
-/// Whether the first fact implies the second: a longer log, committed in no higher view.
+/// Whether the first fact implies the second: it has a longer log, committed in the same or an earlier view.
 pub(super) fn covers(strong: &Fact, weak: &Fact) -> bool {
     match (strong, weak) {
         (Fact::Committed { view, log }, Fact::Committed { view: later, log: shorter }) => {
@@ -109,7 +109,7 @@ fn parting(one: &History, other: &History) -> Option<(Viewstamp, Viewstamp)> {
     pairs.into_iter().find(|(mine, theirs)| mine.op == theirs.op && mine != theirs)
 }
 
-/// First committed viewstamp that a log lacks.
+/// The first committed viewstamp that is missing from a log.
 fn missing(committed: &History, held: &History) -> Option<Viewstamp> {
     committed.viewstamps.iter().copied().find(|stamp| stamp.op > held.base && !held.viewstamps.contains(stamp))
 }

@@ -1,4 +1,5 @@
-//! A replica with its medium: records that are not durable yet, and messages that wait for them.
+//! A replica and its storage medium, including the records that are not durable yet and the messages that wait for
+//! them.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use rsm::{
 use super::facts::{Fact, History};
 use crate::broken_output::OutputBug;
 
-/// Time of all events in the model.
+/// The time at which every event in the model happens.
 pub(super) const NOW: Micros = 1_000_000_000;
 
 /// A rule of [`rsm`] to break.
@@ -26,7 +27,7 @@ pub struct Rules {
     /// A rule to break.
     #[cfg(feature = "mutants")]
     pub mutant: Option<ViewMutant>,
-    /// A bug that corrupts the output of each member.
+    /// A bug that corrupts every member's output.
     pub output_bug: Option<OutputBug>,
 }
 
@@ -36,7 +37,7 @@ impl Rules {
         Rules { is_strict: true, ..Rules::default() }
     }
 
-    /// Whether a lost store returns under its old incarnation.
+    /// Whether a lost store comes back under its old incarnation.
     pub(super) fn forgets_that_it_forgot(&self) -> bool {
         #[cfg(feature = "mutants")]
         return self.mutant == Some(ViewMutant::Amnesia);
@@ -44,7 +45,7 @@ impl Rules {
         false
     }
 
-    /// Makes the cores that run on this thread break the chosen rule, if there is one.
+    /// Makes the cores on this thread break the chosen rule, if there is one.
     fn switch_on_mutant(&self) {
         #[cfg(feature = "mutants")]
         rsm::mutant::switch_on(self.mutant);
@@ -83,7 +84,7 @@ impl StateMachine for Tape {
     }
 }
 
-/// Durable content.
+/// A member's durable contents.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Image {
     pub(super) control: Control,
@@ -99,15 +100,15 @@ pub struct Said {
     pub(super) message: Message,
 }
 
-/// Role of a member, for the model's choices.
+/// A member's role, as far as the model's choices need it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Rank {
     /// It stopped by itself.
     Gone,
-    /// It knows no view that lists it.
+    /// It knows of no view that lists it.
     Outside,
     Backup,
-    /// It is the primary of its view but does not serve.
+    /// It is the primary of its view, but is not active.
     Retired,
     Primary {
         is_serving: bool,
@@ -128,21 +129,21 @@ pub struct Member {
     pub(super) identity: Identity,
     pub(super) rank: Rank,
     pub(super) view: u64,
-    /// Quorum of that view.
+    /// The quorum size of that view.
     pub(super) majority: u32,
     pub(super) replica: Option<Replica<Tape>>,
     pub(super) image: Image,
-    /// Records to write that are not durable yet. The first one has the number `written + 1`.
+    /// Pending records that are not durable yet. The first is number `written + 1`.
     pub(super) waiting: Vec<Record>,
     gated: Vec<Send>,
     written: RecordNumber,
-    /// Number of the process's run.
+    /// Which run of the process this is.
     run: u8,
     rules: Rules,
 }
 
 impl Member {
-    /// A member with an empty store, and its process.
+    /// Creates a member with an empty store, and starts its process.
     pub(super) fn new(identity: Identity, settings: &Settings, rules: Rules) -> Member {
         let mut member = Member {
             identity,
@@ -176,7 +177,7 @@ impl Member {
         self.replica = Some(replica);
     }
 
-    /// The process dies, loses everything that was not durable, and starts again.
+    /// Crashes the process, which loses everything that was not durable, and restarts it.
     pub(super) fn crash(&mut self, settings: &Settings) {
         self.waiting.clear();
         self.gated.clear();
@@ -185,7 +186,7 @@ impl Member {
         self.start(settings);
     }
 
-    /// The process dies and its store is lost. The new store has this identity.
+    /// Crashes the process and loses its store. The new store has this identity.
     pub(super) fn lose_store(&mut self, identity: Identity, settings: &Settings) {
         self.identity = identity;
         self.image = Image::default();
@@ -231,7 +232,7 @@ impl Member {
         self.release(heard);
     }
 
-    /// Accepts the stop of a member that was replaced or removed, and reports any other stop.
+    /// Accepts the stop if the member was replaced or removed, and reports it otherwise.
     fn stop(&mut self, line: &str, heard: &mut Heard) {
         if !line.contains("was replaced") && !line.contains("it was removed") {
             heard.violation.get_or_insert(format!("a member must not stop: {line}"));
@@ -247,7 +248,7 @@ impl Member {
         History { base, viewstamps }
     }
 
-    /// The first pending record becomes durable.
+    /// Makes the first pending record durable.
     pub(super) fn write_one(&mut self, heard: &mut Heard) {
         if self.waiting.is_empty() {
             return;
@@ -258,7 +259,7 @@ impl Member {
         self.feed(NOW, Input::Durable { token: self.written }, heard);
     }
 
-    /// All pending records become durable.
+    /// Makes all pending records durable.
     pub(super) fn write_all(&mut self, heard: &mut Heard) {
         while !self.waiting.is_empty() {
             for record in std::mem::take(&mut self.waiting) {
@@ -331,7 +332,7 @@ impl Member {
         }
     }
 
-    /// Describes a claim of the message that is not on the medium, if there is one.
+    /// Describes any claim in the message that the medium does not back up.
     fn untrue(&self, message: &Message) -> Option<String> {
         let config = self.image.control.config.as_ref();
         let entered = config.map_or(0, |config| config.last.number);
@@ -362,7 +363,7 @@ impl Member {
         }
     }
 
-    /// Ends a step: removes all times and notes what the model's choices need.
+    /// Finishes a step: clears all times, and records what the model's choices need.
     pub(super) fn settle(&mut self) {
         let Some(replica) = &mut self.replica else {
             self.rank = Rank::Gone;
@@ -426,7 +427,7 @@ impl Member {
     }
 }
 
-/// What a new control record takes back from the old one.
+/// Describes anything in the old control record that the new one retracts.
 fn goes_back(old: &paxos::Durable<View>, new: &paxos::Durable<View>) -> Option<&'static str> {
     let ballot = |vote: &Option<paxos::Vote<View>>| vote.as_ref().map(|vote| vote.ballot);
     if new.last.number != old.last.number {
@@ -441,7 +442,7 @@ fn goes_back(old: &paxos::Durable<View>, new: &paxos::Durable<View>) -> Option<&
     (ballot(&new.vote) == ballot(&old.vote) && new.vote != old.vote).then_some("two votes in one ballot")
 }
 
-/// Settings of all members: usual timers, and a snapshot after each entry or none.
+/// The settings for all members: the usual timers, and either a snapshot after every entry or none at all.
 pub(super) fn settings(kinds: &[Kind], has_snapshots: bool) -> Settings {
     let members = kinds.iter().zip(1..).map(|(kind, id)| (MemberId(id), format!("m{id}"), *kind)).collect();
     Settings {

@@ -1,4 +1,4 @@
-//! Model checking of the real cores: every schedule within bounds.
+//! Model checking of the real cores, which explores every schedule within given bounds.
 //!
 //! | file | content |
 //! |---|---|
@@ -11,20 +11,18 @@
 //! | `facts.rs` | invariants of views and logs |
 //! | `scenes.rs` | start states |
 //!
-//! Stateright is a maintained checker with crashes and an unordered, duplicating network. It does
-//! not fit for two reasons. First, its storage is one atomic write. Here, a record becomes durable
-//! some steps after its request, messages wait for it, and a crash loses it. Second, Stateright
-//! runs the handler and copies all actors for each transition, which takes about 20 µs for a real
-//! replica. This checker runs each distinct local step once. It is tested with protocols whose
-//! numbers of states are published.
+//! Stateright is a maintained checker that models crashes and an unordered, duplicating network, but it is unsuitable
+//! for two reasons. First, it models storage as one atomic write, whereas here a record becomes durable some steps
+//! after it is requested, messages wait for it, and a crash loses it. Second, Stateright runs the handler and copies
+//! all actors on every transition, which takes about 20 µs for a real replica. Our checker runs each distinct local
+//! step only once. It is tested against protocols with published state counts.
 //!
 //! # Checked so far
 //!
-//! The tests visit these models completely: one failover with three members, two failovers, three
-//! ballots of Paxos, and two ballots with a crash and a delayed write. `quorums.rs` covers up to 6
-//! members.
+//! The tests explore these models exhaustively: one failover with three members, two failovers, three Paxos ballots,
+//! and two ballots with a crash and a delayed write. `quorums.rs` covers up to 6 members.
 //!
-//! Larger models, also visited completely with `model-check views --grain 2 --quiet` and these
+//! These larger models were also explored exhaustively, with `model-check views --grain 2 --quiet` and the following
 //! options:
 //!
 //! | options | states |
@@ -41,10 +39,9 @@
 //!
 //! - A search is complete only within its bounds. Its report says whether a bound stopped it.
 //! - Only the witness model has snapshots, and no medium is damaged.
-//! - Timers fire at any moment, so the result holds at any speed. Progress is not checked.
-//! - Removals from five members to three are checked only as arithmetic.
-//! - Requests of a learner for the current view are lost. It learns of a view by asking to join
-//!   again.
+//! - Timers can fire at any moment, so the result holds at any speed. Liveness is not checked.
+//! - Shrinking from five members to three is only checked by the quorum arithmetic.
+//! - A learner's requests for the current view are lost, so it learns of a view by asking to join again.
 
 mod facts;
 mod member;

@@ -1,4 +1,4 @@
-//! Numbers for observed values, and fast maps with these numbers as keys.
+//! Assigns numbers to observed values, and provides fast maps keyed by those numbers.
 
 #![expect(clippy::disallowed_types, reason = "millions of states: sorted maps are too slow; these are never iterated")]
 
@@ -8,7 +8,7 @@ use std::hash::{BuildHasherDefault, DefaultHasher, Hasher};
 
 pub(super) type Fast<K, V> = HashMap<K, V, BuildHasherDefault<Mix>>;
 
-/// Observed values by the digest of their text.
+/// Observed values, keyed by the digest of their text.
 pub(super) struct Numbered<T> {
     by_digest: Fast<u128, u32>,
     pub(super) things: Vec<T>,
@@ -41,7 +41,7 @@ fn digest(thing: &impl Debug) -> u128 {
     half(1) << 64 | half(2)
 }
 
-/// SplitMix64's finisher.
+/// SplitMix64's finalizer.
 pub(super) fn mix(value: u64) -> u64 {
     let mut mixed = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,10 +1,10 @@
 //! The model of [`paxos::Node`]: nodes that propose, accept and learn, with a medium that may lag
 //! behind.
 //!
-//! Nodes propose at any moment. Messages arrive in any order and any number of times. A write may
-//! be delayed, and a crash then loses it. A node may lose its store and return under another
-//! incarnation, which a later decree may list. The checks: an instance decides one decree, and a
-//! medium never takes back a promise, a vote or a decree.
+//! Nodes may propose at any moment. Messages arrive in any order and any number of times. A write may be delayed, in
+//! which case a crash loses it. A node may lose its store and come back under a new incarnation, which a later decree
+//! may list. The model checks that each instance decides only one decree, and that a medium never retracts a promise, a
+//! vote or a decree.
 
 use ::paxos::{Decree as _, Durable, Effects as Asked, Message, Node, NodeId, Sender};
 
@@ -110,7 +110,7 @@ pub enum Act {
     },
     /// The first pending write is done.
     Write,
-    /// The process dies and starts again. Pending writes are lost.
+    /// The process crashes and restarts. Pending writes are lost.
     Crash,
     /// The process dies and its store is lost.
     LoseStore,
@@ -126,7 +126,7 @@ pub struct Host {
     waiting: Vec<(Durable<Plan>, Asked<Plan>)>,
 }
 
-/// Largest number of pending writes.
+/// Maximum number of pending writes.
 const WAITING_MAX: usize = 2;
 
 /// Indexes of the counters in [`Spent`].
@@ -202,7 +202,7 @@ impl PaxosModel {
 
     fn propose(&self, host: &mut Host, relists: Option<NodeId>, held: bool, out: &mut Brought) {
         let last = host.node.last();
-        // After its attempt in round 0, a node wants another value.
+        // After its attempt in round 0, a node proposes a different value.
         let has_tried = host.node.durable().proposal.as_ref().is_some_and(|own| own.ballot.round == 0);
         let number = last.number + 1;
         let parent = last.hash();
@@ -224,7 +224,7 @@ fn incarnation(node: NodeId, life: u128) -> u128 {
     u128::from(node) * 100 + life
 }
 
-/// What a new record takes back from the one before.
+/// Describes anything in the previous record that a new one retracts.
 fn goes_back(old: &Durable<Plan>, new: &Durable<Plan>) -> Option<String> {
     if new.last.number < old.last.number || (new.last.number == old.last.number && new.last != old.last) {
         return Some("a decree is taken back".to_owned());
@@ -240,7 +240,7 @@ fn goes_back(old: &Durable<Plan>, new: &Durable<Plan>) -> Option<String> {
     (ballot(&new.vote) > new.promised).then(|| "a vote in a ballot that was not promised".to_owned())
 }
 
-/// Describes a claim of the message that is not on the medium, if there is one.
+/// Describes any claim in the message that the medium does not back up.
 fn untrue(disk: &Durable<Plan>, message: &Message<Plan>) -> Option<String> {
     let (instance, _, ballot) = message.place()?;
     let finished = disk.last.number >= instance;

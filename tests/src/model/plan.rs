@@ -1,4 +1,4 @@
-//! The decree that the model of Paxos decides.
+//! The decree that the Paxos model decides.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 

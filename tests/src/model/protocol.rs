@@ -6,7 +6,7 @@ use std::hash::Hash;
 /// Number of counters for bounded events, such as crashes.
 pub const COUNTERS: usize = 8;
 
-/// Number of times that each bounded event has happened.
+/// How many times each bounded event has happened.
 pub type Spent = [u8; COUNTERS];
 
 /// The members and their behaviour.
@@ -20,7 +20,7 @@ pub trait Protocol {
     /// An action that a member takes without receiving a message.
     type Stimulus: Copy + Eq + Hash + Debug;
 
-    /// Start states of the members, and the messages in flight.
+    /// The members' initial states, and the messages in flight.
     fn start(&self) -> Start<Self>
     where
         Self: Sized;
@@ -30,14 +30,14 @@ pub trait Protocol {
     fn stimuli(&self, member: usize, local: &Self::Local, spent: &Spent, out: &mut Vec<Choice<Self::Stimulus>>);
     /// Whether this member may delay its next write.
     fn may_hold(&self, member: usize, local: &Self::Local) -> bool;
-    /// Runs an event. `locals` are the acting member and then its helpers.
+    /// Runs an event. `locals` holds the acting member, followed by its helpers.
     fn run(
         &self,
         locals: &mut [Self::Local],
         what: Event<'_, Self::Message, Self::Stimulus>,
         held: bool,
     ) -> Effects<Self::Message, Self::Fact>;
-    /// Whether a message can never change anything at its receiver again.
+    /// Whether a message can no longer have any effect on its receiver.
     fn is_dead(&self, receiver: &Self::Local, message: &Self::Message) -> bool;
     /// Whether `strong` implies `weak`, which then need not be kept.
     fn covers(&self, _strong: &Self::Fact, _weak: &Self::Fact) -> bool {
@@ -56,7 +56,7 @@ pub enum Item<M, F> {
     Message {
         /// Index of the receiver.
         to: usize,
-        /// Content.
+        /// The message itself.
         message: M,
     },
     /// A fact that stays true forever.
@@ -68,7 +68,7 @@ pub enum Item<M, F> {
 pub struct Choice<S> {
     /// The action.
     pub stimulus: S,
-    /// Members that take part in the same combined step, one bit each.
+    /// The members that take part in the same combined step, as a bit set.
     pub helpers: u16,
 }
 
@@ -88,7 +88,7 @@ pub struct Effects<M, F> {
     pub items: Vec<Item<M, F>>,
     /// Bounded events that it used.
     pub cost: Spent,
-    /// The step exceeds the bounds or is impossible, so it is not followed.
+    /// Whether the step exceeds the bounds or is impossible, in which case it is not explored.
     pub is_beyond: bool,
     /// A rule that the members violated.
     pub violation: Option<String>,
@@ -100,5 +100,5 @@ impl<M, F> Default for Effects<M, F> {
     }
 }
 
-/// Start states of the members, and the messages in flight.
+/// The members' initial states, and the messages in flight.
 pub type Start<P> = (Vec<<P as Protocol>::Local>, Vec<Item<<P as Protocol>::Message, <P as Protocol>::Fact>>);

@@ -1,21 +1,21 @@
 //! Quorum arithmetic over every sequence of views that [`View`] allows.
 //!
-//! No replica runs here. A view is a row of slots. For each slot it is known whether its store
-//! holds the last committed entry, and the search always assumes the fewest possible holders. In
-//! each view, any q in-sync members that may report must include a holder. A view is decided, then
-//! possibly started (its log is chosen and has its barrier), then possibly committed (q in-sync
-//! members hold the barrier and a further entry, and become the only holders).
+//! No replica runs here. A view is a row of slots, each of which records whether its store holds the last committed
+//! entry, and the search always assumes as few holders as possible. In every view, any q in-sync members that may
+//! report must include a holder. A view is first decided, then possibly started (its log is chosen and has its
+//! barrier), and then possibly committed (q in-sync members hold the barrier and one further entry, and become the only
+//! holders).
 //!
-//! The search is exhaustive. It tries all changes of slots at once, and
-//! [`paxos::Decree::may_follow`] decides which are allowed. Equal slots are interchangeable and
-//! view numbers do not matter, so only few distinct rows exist.
+//! The search is exhaustive: it tries every combination of slot changes, and [`paxos::Decree::may_follow`] decides
+//! which are allowed. Equal slots are interchangeable and view numbers do not matter, so there are only a few distinct
+//! rows.
 
 use std::collections::{BTreeMap, VecDeque};
 
 use paxos::Decree;
 use rsm::{ClusterId, Incarnation, Kind, MemberId, Slot, SlotState, View};
 
-/// A rule to break, to see that it is needed.
+/// A rule to break, to show that it is needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Without {
     /// All rules hold.
@@ -24,13 +24,13 @@ pub enum Without {
     CommittedBarrier,
     /// S7: a syncing member is promoted although its view never started.
     BarrierHeld,
-    /// S3: syncing members count for commits.
+    /// S3: syncing members count towards commits.
     InSyncAcks,
-    /// S12: learners count for commits.
+    /// S12: learners count towards commits.
     VotersOnly,
 }
 
-/// Progress of a view.
+/// How far a view has progressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
     Decided,
@@ -55,11 +55,11 @@ pub struct Found {
     pub rows: usize,
     /// Number of allowed pairs of consecutive views.
     pub successions: u64,
-    /// A view whose reporters may miss a committed entry, with the views before it.
+    /// A view whose reporters may miss a committed entry, together with the views leading up to it.
     pub violation: Option<Vec<String>>,
 }
 
-/// Visits every row that can be reached from `first` in-sync voters with at most `most` slots.
+/// Visits every row of at most `most` slots that is reachable from `first` in-sync voters.
 pub fn check_quorums(first: usize, most: usize, without: Without) -> Found {
     let start = Row { holders: vec![(SlotState::InSync, true); first], stage: Stage::Committed };
     let mut ways: BTreeMap<String, Option<String>> = BTreeMap::from([(format!("{start:?}"), None)]);
@@ -97,7 +97,7 @@ fn way_to(ways: &BTreeMap<String, Option<String>>, last: String) -> Vec<String> 
 /// All possible rows of the same view after its next step.
 fn further(row: &Row, without: Without) -> Vec<Row> {
     match row.stage {
-        // The log is chosen from q reports. At least one of them contains the entry.
+        // The log is chosen from q reports, at least one of which contains the entry.
         Stage::Decided => vec![Row { stage: Stage::Begun, ..row.clone() }],
         Stage::Begun | Stage::Committed => {
             let quorum = view_of(&row.holders).majority();
@@ -182,7 +182,7 @@ fn followers(row: &Row, most: usize, without: Without) -> Vec<Row> {
     found
 }
 
-/// Whether each set of q in-sync members includes a holder.
+/// Whether every set of q in-sync members includes a holder.
 fn every_quorum_holds(row: &Row) -> bool {
     let lacking = row.holders.iter().filter(|(state, holds)| *state == SlotState::InSync && !holds).count();
     lacking < view_of(&row.holders).majority()

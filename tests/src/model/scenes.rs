@@ -1,4 +1,4 @@
-//! Start states of a search. They are produced by running the same cores message by message.
+//! The initial states of a search, which are produced by running the same cores one message at a time.
 
 use std::collections::VecDeque;
 
@@ -9,23 +9,23 @@ use super::member::{Heard, Member, NOW, Rank, Rules, Said};
 use super::protocol::Item;
 use super::views::incarnation;
 
-/// A start state.
+/// An initial state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scene {
-    /// View 1 serves, and all members have its barrier.
+    /// View 1 is active, and all members have its barrier.
     Serving {
         /// Number of members.
         members: usize,
     },
     /// Like `Serving` with three members, but the last one is a witness and there are snapshots.
     Witness,
-    /// The last of three members lost its store. View 2 lists the new store as syncing and serves,
-    /// but the new store has received no message of this view.
+    /// The last of three members lost its store. View 2 is active and lists the new store as syncing, but the new store
+    /// has not received any message from this view.
     Rejoining,
-    /// Member 2 lost its store. Only member 1 still holds the last entry committed in view 1. View
-    /// 2, which lists the new store, is decided, and only its primary, member 1, knows it.
+    /// Member 2 lost its store, and only member 1 still holds the last entry committed in view 1. View 2, which lists
+    /// the new store, is decided, but only its primary, member 1, knows that.
     Relisted,
-    /// Three members and a learner that lacks the barrier of its view.
+    /// Three members, and a learner that does not have its view's barrier yet.
     Growing,
 }
 
@@ -40,7 +40,7 @@ impl Scene {
     }
 }
 
-/// Largest simulated time to reach a start state.
+/// Maximum simulated time to reach an initial state.
 const TIMEOUT: Micros = 20_000_000;
 const TICK: Micros = 10_000;
 
@@ -49,14 +49,14 @@ struct Table {
     now: Micros,
     flight: VecDeque<(MemberId, Said)>,
     heard: Heard,
-    /// Selects messages that are kept for later instead of being delivered.
+    /// Selects the messages that are held back instead of being delivered.
     keeps: fn(MemberId, &Message) -> bool,
     kept: Vec<(MemberId, Said)>,
 }
 
-/// Members and messages in flight of a start state.
+/// The members and in-flight messages of an initial state.
 pub(super) fn begin(scene: Scene, settings: &Settings, rules: Rules) -> (Vec<Member>, Vec<Item<Said, Fact>>) {
-    // The start state is produced without the injected bug.
+    // The initial state is produced without the injected bug.
     let sound = Rules::strict();
     let count = scene.kinds().len() as u64;
     let members = (1..=count).map(|id| Member::new(incarnation(MemberId(id), 0), settings, sound)).collect();
@@ -152,7 +152,7 @@ impl Table {
         self.heard.facts.iter().any(serves)
     }
 
-    /// Hands the members over to the search under its rules. Kept messages may still arrive.
+    /// Hands the members over to the search, under its rules. Messages that were held back may still arrive.
     fn finish(mut self, rules: Rules) -> (Vec<Member>, Vec<Item<Said, Fact>>) {
         assert_eq!(self.heard.violation, None, "the scene is set by sound members");
         for member in &mut self.members {

@@ -1,26 +1,23 @@
-//! An explicit-state model checker. It searches breadth first, so a trace is a shortest one.
+//! An explicit-state model checker. It searches breadth-first, so every trace is as short as possible.
 //!
 //! # States
 //!
-//! A state contains one local state for each member and the set of all messages that were ever sent
-//! and may still matter. Delivery does not remove a message, so it may arrive any number of times
-//! in any order. A lost message is one that is never delivered. Facts ("member 1 serves view 2")
-//! are in this set too and are never delivered. The invariants are statements about sets of facts,
-//! so the order of events cannot hide a violation.
+//! A state consists of one local state per member, and the set of all messages that were ever sent and may still
+//! matter. Delivery does not remove a message, so it may arrive any number of times and in any order. A lost message is
+//! simply one that is never delivered. Facts ("member 1 serves view 2") are also kept in this set, but are never
+//! delivered. The invariants are statements about sets of facts, so the order of events cannot hide a violation.
 //!
 //! # Correctness
 //!
-//! - A member's step depends only on its local state and its input. Each combination runs once on
-//!   the real core and is remembered. Local states and messages have numbers, so a transition needs
-//!   two look-ups.
+//! - A member's step depends only on its local state and its input, so each combination runs on the real core once and
+//!   is then cached. Local states and messages are numbered, so a transition takes two lookups.
 //! - States are merged by a 64-bit hash. With n states, the probability of a wrong merge is about
 //!   n² / 2^65, or 3 in a million for 10 million states. Local states and messages are identified
 //!   by 128 bits of their complete `Debug` text.
-//! - Bounds, dropped messages and combined steps only remove behaviour. Each of them is a possible
-//!   loss or a possible schedule, so every violation is real. [`Report`] says which bound stopped
-//!   the search.
+//! - Bounds, dropped messages and combined steps only remove behaviour. Each corresponds to a possible loss or a
+//!   possible schedule, so every violation found is real. [`Report`] says which bound stopped the search.
 //!
-//! `tests/suites/model` checks the search with protocols whose numbers of states are known.
+//! `tests/suites/model` tests the search against protocols with known state counts.
 
 #![expect(
     clippy::disallowed_types,
@@ -38,9 +35,9 @@ use super::protocol::{Event, Item, Protocol, Spent};
 /// Limits of the search.
 #[derive(Clone, Copy, Debug)]
 pub struct Bounds {
-    /// Largest number of steps from the start.
+    /// Maximum number of steps from the initial state.
     pub depth: usize,
-    /// Largest number of states.
+    /// Maximum number of states.
     pub states: usize,
 }
 
@@ -55,11 +52,11 @@ pub struct Report {
     pub locals: usize,
     /// Number of distinct messages and facts.
     pub items: usize,
-    /// Largest number of steps from the start.
+    /// The greatest depth reached, in steps from the initial state.
     pub depth: usize,
     /// Whether every state within the model's own bounds was reached.
     pub is_exhaustive: bool,
-    /// Duration.
+    /// How long the search took.
     pub seconds: f64,
     /// The violated rule, and the steps that lead to it.
     pub violation: Option<(String, Vec<String>)>,
@@ -81,7 +78,7 @@ struct Action<S> {
 
 #[derive(Clone)]
 struct State {
-    /// Index in `Search::ways`, which contains the step to this state.
+    /// Index into `Search::ways`, which holds the step that led to this state.
     number: u32,
     locals: Box<[u32]>,
     soup: Box<[u32]>,
@@ -99,7 +96,7 @@ struct Step {
 /// An action with the numbers of the local states that it starts from.
 type Stroke<S> = (Action<S>, Box<[u32]>);
 
-/// A search under way.
+/// A search in progress.
 struct Search<'a, P: Protocol> {
     protocol: &'a P,
     limits: Spent,
@@ -290,8 +287,7 @@ impl<P: Protocol> Search<'_, P> {
         Some(self.steps.len() as u32 - 1)
     }
 
-    /// Adds a step's messages and facts, and removes those that do not matter any more. Returns
-    /// whether there is a new fact.
+    /// Adds a step's messages and facts, and removes those that no longer matter. Returns whether there is a new fact.
     fn stir(&self, next: &mut State, step: usize) -> bool {
         let mut soup: Vec<u32> = Vec::with_capacity(next.soup.len() + self.steps[step].items.len());
         soup.extend(next.soup.iter().filter(|item| self.lives(next, **item)));
@@ -318,8 +314,7 @@ impl<P: Protocol> Search<'_, P> {
         }
     }
 
-    /// Returns whether a message or fact says something new. If so, removes the facts that it
-    /// implies.
+    /// Returns whether a message or fact adds new information, and if so, removes the facts that it implies.
     fn keep_if_news(&self, soup: &mut Vec<u32>, item: u32) -> bool {
         let Item::Fact(new) = &self.items.things[item as usize] else { return true };
         let known = |item: &u32| match &self.items.things[*item as usize] {
@@ -343,7 +338,7 @@ impl<P: Protocol> Search<'_, P> {
         self.protocol.conflict(&facts)
     }
 
-    /// The steps to a violated rule, one per line.
+    /// The steps that lead to a violated rule, one per line.
     fn describe(&mut self, (state, action): &(u32, Action<P::Stimulus>)) -> Vec<String> {
         let mut actions = vec![*action];
         let mut at = *state;
@@ -379,7 +374,7 @@ impl<P: Protocol> Search<'_, P> {
     }
 }
 
-/// The acting member, then its helpers.
+/// The acting member, followed by its helpers.
 fn members_of<S: Copy>(action: Action<S>) -> impl Iterator<Item = usize> {
     let helpers = (0..16).filter(move |bit| action.helpers >> bit & 1 == 1);
     std::iter::once(action.actor as usize).chain(helpers)

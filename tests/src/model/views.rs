@@ -1,4 +1,4 @@
-//! The model of view changes: complete replicas with everything that may happen to them.
+//! The model of view changes: complete replicas, and everything that can happen to them.
 //!
 //! At any moment, a member's timers may fire, it may suspect the primary and propose a view,
 //! receive a command, hand over, crash, lose its store, or delay a write. The model ignores which
@@ -6,13 +6,13 @@
 //!
 //! # Combined steps
 //!
-//! Some exchanges between two members or a quorum are made in one step, while all other messages
-//! may be late. Prevotes are always combined. [`Grain::Election`] also combines all of Paxos.
-//! [`Grain::Start`] also combines entering a view, reporting and fetching the log. The combined
-//! schedules are possible, but not the only ones. The others are checked with a finer grain and
-//! smaller bounds. Paxos is also checked separately in `paxos.rs`.
+//! Some exchanges between two members or within a quorum happen in a single step, while all other messages may be
+//! delayed. Prevotes are always combined in this way. [`Grain::Election`] also combines all of Paxos, and
+//! [`Grain::Start`] additionally combines entering a view, reporting and fetching the log. The combined schedules are
+//! possible but not the only ones, so the others are checked with a finer grain and smaller bounds. Paxos is also
+//! checked separately in `paxos.rs`.
 //!
-//! Refusals are always lost, and so are requests that only save time.
+//! Rejections are always lost, as are requests that merely save time.
 
 use std::collections::VecDeque;
 
@@ -23,19 +23,19 @@ use super::member::{Heard, Member, NOW, Rank, Rules, Said};
 use super::protocol::{Choice, Effects, Event, Item, Protocol, Spent};
 use super::scenes::{Scene, begin};
 
-/// Time in µs after which short timers fire (heartbeat, retransmission, report), but no suspicion.
+/// Time in µs after which the short timers fire (heartbeat, retransmission, report), but nobody is suspected yet.
 const BEAT: Micros = 100_000;
 /// Time in µs after which only heartbeats are due. A primary's retransmissions add nothing to the
 /// messages in flight.
 const HEARTBEAT: Micros = 60_000;
 /// Time in µs after which a silent primary is suspected.
 const SILENT: Micros = 300_000;
-/// Time in µs after which a candidate may propose a view. The candidate sees this gap between its ticks as a
-/// pause. Its election timeout rises to 1.5 times the gap, which must stay below `SILENT + TURN`.
+/// Time in µs after which a candidate may propose a view. The candidate interprets this gap between its ticks as a
+/// pause, and raises its election timeout to 1.5 times the gap, which must stay below `SILENT + TURN`.
 const TURN: Micros = 500_000;
 /// Time in µs after which all timers fire.
 const LONG: Micros = 60_000_000;
-/// Largest number of incarnations of one slot.
+/// Maximum number of incarnations of one slot.
 const LIVES: u128 = 16;
 
 /// Exchanges that are combined into one step.
@@ -52,11 +52,11 @@ pub enum Grain {
 /// Bounds of the model.
 #[derive(Clone, Copy, Debug)]
 pub struct ViewBounds {
-    /// Start state.
+    /// The initial state.
     pub scene: Scene,
-    /// Highest view.
+    /// The highest view number.
     pub views: u64,
-    /// Highest round of a ballot.
+    /// The highest ballot round.
     pub rounds: u64,
     /// Exchanges that are combined into one step.
     pub grain: Grain,
@@ -68,16 +68,15 @@ pub struct ViewBounds {
     pub losses: u8,
     /// Number of delayed writes.
     pub holds: u8,
-    /// Number of times that all timers fire at once, which makes primaries step down and ends
-    /// proposals.
+    /// How many times all timers fire at once, which makes primaries step down and abandons proposals.
     pub longs: u8,
-    /// Number of requested hand-overs.
+    /// Number of requested handovers.
     pub hand_overs: u8,
     /// Number of members that an operator removes.
     pub removals: u8,
     /// Number of members whose stores an operator declares lost.
     pub replacements: u8,
-    /// Members that may crash, delay a write or lose their store, one bit each.
+    /// The members that may crash, delay a write or lose their store, as a bit set.
     pub frail: u16,
     /// Whether heartbeats and retransmissions are sent.
     pub beats: bool,
@@ -125,7 +124,7 @@ pub enum Act {
     Long,
     /// The member stands for election, and its helpers agree.
     Stand,
-    /// Short timers fire at a primary that proposes a change of members, and its helpers answer.
+    /// Short timers fire on a primary that proposes a membership change, and its helpers answer.
     Change,
     /// The member is asked to hand over.
     HandOver,
@@ -137,9 +136,9 @@ pub enum Act {
     Command(u8),
     /// The first pending record becomes durable.
     Write,
-    /// The process dies and starts again.
+    /// The process crashes and restarts.
     Crash,
-    /// The store is lost. The member starts again and asks the helper to join.
+    /// The store is lost. The member restarts and sends a join request to the helper.
     LoseStore,
 }
 
@@ -154,14 +153,14 @@ pub struct ViewModel {
 type Brought = Effects<Said, Fact>;
 
 impl ViewModel {
-    /// The model with its start state.
+    /// Creates the model and its initial state.
     pub fn new(bounds: ViewBounds) -> ViewModel {
         let settings = super::member::settings(&bounds.scene.kinds(), bounds.scene == Scene::Witness);
         let first = begin(bounds.scene, &settings, bounds.rules);
         ViewModel { bounds, settings, first }
     }
 
-    /// Runs an event at the first of the members.
+    /// Runs an event on the first of the members.
     fn act(
         &self,
         members: &mut [Member],
@@ -173,8 +172,8 @@ impl ViewModel {
         match what {
             Event::Message(said) => {
                 let is_join = matches!(said.message, Message::Join { .. });
-                // The primary lists a new store only after more than one request, and only a while
-                // after it last heard from the previous store.
+                // The primary only lists a new store after more than one request, and once some time has passed since
+                // it last heard from the previous store.
                 for _ in 0..if is_join { 2 } else { 1 } {
                     let now = if is_join { NOW + LONG } else { NOW };
                     members[0].feed(now, input(said), heard);
@@ -236,8 +235,7 @@ impl ViewModel {
         member.feed(NOW + BEAT, Input::Tick, heard);
     }
 
-    /// Delivers the messages between the members of a combined step until there are no more. Other
-    /// messages stay in flight.
+    /// Delivers messages between the members of a combined step until none are left. Other messages stay in flight.
     fn exchange(&self, members: &mut [Member], is_join: bool, held: bool, heard: &mut Heard, out: &mut Brought) {
         let mut queue: VecDeque<(MemberId, Said)> = heard.said.drain(..).collect();
         while let Some((to, said)) = queue.pop_front() {
@@ -246,8 +244,8 @@ impl ViewModel {
                 && self.is_within_stroke(&said.message, is_join)
             {
                 members[here].feed(NOW + SILENT, input(&said), heard);
-                // Only records after the decision may be delayed. Without the earlier ones there is
-                // no decision.
+                // Only records after the decision may be delayed, because there is no decision without the earlier
+                // ones.
                 if !(held && here == 0 && members[0].has_entered()) {
                     members[here].write_all(heard);
                 }
@@ -303,8 +301,7 @@ impl ViewModel {
             .is_some_and(|(instance, _, ballot)| instance > self.bounds.views || ballot.round > self.bounds.rounds)
     }
 
-    /// Whether a combined step reached its goal. Otherwise it is dropped, because its parts also
-    /// occur separately.
+    /// Whether a combined step reached its goal. If not, it is dropped, because its parts are also explored separately.
     fn came_to_something(&self, what: Option<Act>, before: u64, members: &[Member], has_proposed: bool) -> bool {
         let elects = self.bounds.grain >= Grain::Election;
         match what {
@@ -321,13 +318,13 @@ fn input(said: &Said) -> Input {
     Input::Message { cluster: said.cluster, from: said.from, message: said.message.clone() }
 }
 
-/// Identity of a member's store after it was lost `life` times. Both numbers are in the first bits
-/// of the incarnation, because `Debug` shows only these.
+/// The identity of a member's store after it has been lost `life` times. Both numbers go in the leading bits of the
+/// incarnation, because those are all that `Debug` shows.
 pub(super) fn incarnation(member: MemberId, life: u128) -> Identity {
     Identity { member, incarnation: Incarnation((u128::from(member.0) * LIVES + life) << 96) }
 }
 
-/// All sets of `count` members without this one, as bits.
+/// All sets of `count` members that exclude this one, as bit sets.
 fn helpers(members: usize, without: usize, count: u32) -> impl Iterator<Item = u16> {
     (0..1_u16 << members).filter(move |set| set.count_ones() == count && set >> without & 1 == 0)
 }
@@ -457,9 +454,8 @@ impl Protocol for ViewModel {
         out
     }
 
-    /// A message is dead if its receiver has left the view or instance of the message. The receiver
-    /// would answer at most with the newer view. If it loses its store later, the message counts as
-    /// lost.
+    /// A message is dead if its receiver has moved past the message's view or instance, because the receiver would at
+    /// most reply with the newer view. If it later loses its store, the message counts as lost.
     fn is_dead(&self, receiver: &Member, said: &Said) -> bool {
         if receiver.rank == Rank::Gone {
             return true;

@@ -1,7 +1,8 @@
-//! Injected bugs of the lock table. Each wraps the real table, and changes an op before it or the result after it.
+//! Injected bugs for the lock table. Each wraps the real table, and alters either an op on its way in or the result on
+//! its way out.
 //!
-//! All members and the reference machine have the same bug, so comparing their states shows nothing. The invariants see
-//! the original op, and must notice from their own notes that its result is wrong.
+//! All members and the reference machine share the bug, so comparing their states reveals nothing. The invariants see
+//! the original op, and must detect from their own records that its result is wrong.
 
 use lock_protocol::reservation::{ReservationCall, Term};
 use lock_protocol::{
@@ -11,51 +12,51 @@ use lock_protocol::{
 use lock_server::machine::{Machine, Op, Reply};
 use rsm::StateMachine;
 
-/// A bug of the lock table. The L numbers are those of the rules in `lock-protocol`.
+/// A lock table bug. The L numbers refer to the rules in `lock-protocol`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TableBug {
     /// L1: a tick counts its elapsed time twice.
     ElapsedTwice,
     /// L1: a tick confirms its keep-alives, but renews no lease.
     RenewsNothing,
-    /// L3: a repeated open makes a new session.
+    /// L3: a repeated open creates a new session.
     IgnoresNonce,
     /// L7: a sweep reports that it is done, but frees nothing.
     SweepsNothing,
-    /// L12: a cancel is confirmed, but its acquire stays.
+    /// L12: a cancel is confirmed, but its acquire remains in effect.
     CancelForgotten,
     /// L14: an acquire behind other waiters is answered with a grant.
     OvertakesWaiters,
     /// L19: a lock set whose first lock is held waits only for that lock.
     SplitsSet,
-    /// L23: a lock that is taken by force is free at once.
+    /// L23: a lock that is released by force is freed immediately.
     ForcesAtOnce,
-    /// L25: the lock delay of a session is ignored.
+    /// L25: a session's lock delay is ignored.
     IgnoresDelay,
     /// L25: any session can report a recovery as done.
     AnyRecoverer,
-    /// L26: watchers are not told of releases.
+    /// L26: watchers are not notified of releases.
     HidesReleases,
     /// L33: each permit counts as one unit, whatever its weight.
     PermitIgnoresWeights,
     /// L37: acquires are not limited by the quota.
     IgnoresQuota,
-    /// L38: an evicted session loses its locks at once.
+    /// L38: an evicted session loses its locks immediately.
     EvictsAtOnce,
-    /// L39: any run marks a period that only a success may mark.
+    /// L39: any run marks a period that only a successful run may mark.
     FailureMarks,
-    /// L40: a transfer frees the lock like a release.
+    /// L40: a transfer frees the lock as if it were a release.
     TransferFrees,
-    /// L41: a reservation ends after half of its term.
+    /// L41: a reservation expires after half its duration.
     TermEndsEarly,
-    /// A raise leaves the fencing tokens as they are.
+    /// A raise leaves the fencing tokens unchanged.
     IgnoresRaise,
-    /// A page of locks leaves out their waiters.
+    /// A page of locks omits their waiters.
     HidesWaiters,
 }
 
 impl TableBug {
-    /// Like [`StateMachine::apply`], with this bug.
+    /// Like [`StateMachine::apply`], but with this bug.
     pub(crate) fn apply(self, machine: &mut Machine, number: u64, command: &[u8]) -> Vec<u8> {
         let op = Op::decode(command).expect("the simulator submits only valid ops");
         let reply = machine.apply(number, &self.corrupt_op(machine, op.clone()).encode());
@@ -110,7 +111,7 @@ impl TableBug {
         }
     }
 
-    /// Changes the reply to the original op, or what watchers are told of it.
+    /// Alters the reply to the original op, or the changes that watchers see.
     fn corrupt_result(self, machine: &mut Machine, op: &Op, reply: &mut Reply) {
         match (self, op, &mut *reply) {
             (Self::SweepsNothing, Op::Sweep, _) => *reply = Reply::Swept { more: false },

@@ -1,10 +1,9 @@
-//! Operators: they add, remove and replace members.
+//! Simulated operators, who add, remove and replace members.
 //!
-//! A run never exceeds what the cluster promises to tolerate. No store is lost while a change is
-//! under way. The operator may request a change that would leave too few whole stores, but only if
-//! the primary can notice this and must refuse. If the result of a change is unknown, a vote that
-//! is already stored may still decide it later. So the change counts as under way until the next
-//! view.
+//! A run never exceeds what the cluster is guaranteed to tolerate. No store is lost while a change is in progress. The
+//! operator may request a change that would leave too few intact stores, but only if the primary can detect this and
+//! must reject it. If the outcome of a change is unknown, an already stored vote may still decide it later, so the
+//! change counts as in progress until the next view.
 
 use rsm::{Change, ChangeError, Input, MemberId, Slot, SlotState, Tag, View};
 
@@ -14,18 +13,17 @@ use super::store_losses;
 use super::workload::asking::address_of;
 use super::world::World;
 
-/// An unanswered change is given up after this time, in µs. It is well above the timeout of the
-/// core.
+/// An unanswered change is abandoned after this many µs, which is well above the core's timeout.
 const TIMEOUT_US: u64 = 15_000_000;
 
-/// Requested changes without an answer.
+/// Requested changes that have not been answered.
 #[derive(Debug, Default)]
 pub(crate) struct Changes {
     /// Last view whose member list was read.
     looked_at: u64,
-    /// Request under way and its deadline.
+    /// The outstanding request and its deadline.
     under_way: Option<(Tag, u64)>,
-    /// Last view at the time when the deadline of the request passed.
+    /// The latest view at the time the request's deadline passed.
     unknown_in: Option<u64>,
 }
 
@@ -35,7 +33,7 @@ impl World {
         self.changes.under_way.is_some()
     }
 
-    /// Requests a change of the member list if the situation allows one.
+    /// Requests a member list change if the situation allows one.
     pub(crate) fn change_members(&mut self, fault: Fault, index: usize) {
         if self.is_changing() {
             return;
@@ -70,9 +68,9 @@ impl World {
         self.deliver(primary, Input::Change { tag, change });
     }
 
-    /// Whether the primary must refuse to remove or replace this voter. The change would leave too few
-    /// in-sync members for a majority, and the cluster would never serve again. The primary can notice
-    /// this, because no message of the lost members is still in flight.
+    /// Whether the primary must refuse to remove or replace this voter, because the change would leave too few in-sync
+    /// members for a majority and the cluster would never be available again. The primary can detect this once no
+    /// message from the lost members is still in flight.
     fn must_refuse(&self, view: &View, fault: Fault, victim: usize, primary: usize) -> bool {
         let network = &self.plan.network;
         let on_its_way_us = 2 * (network.delay_us.1 + network.late_us.1);
@@ -90,7 +88,7 @@ impl World {
             && view.in_sync().filter(stays).filter(seems_alive).count() <= counted / 2
     }
 
-    /// The primary answers a request.
+    /// Handles the primary's answer to a request.
     pub(crate) fn on_change_answered(&mut self, tag: Tag, answer: &Result<u64, ChangeError>) {
         self.invariants.counters.hit(match answer {
             Ok(_) => "changes of members made",
@@ -98,8 +96,8 @@ impl World {
             Err(ChangeError::Refused(_)) => "changes of members refused",
             Err(_) => "changes of members not taken",
         });
-        // `last_view` includes a decided view only after some store has it. Until then, the change counts
-        // as under way.
+        // `last_view` only includes a decided view once some store has it. Until then, the change counts as in
+        // progress.
         let last = self.invariants.last_view().map_or(0, |view| view.number);
         let is_known = match answer {
             Ok(number) => *number <= last,
@@ -112,7 +110,7 @@ impl World {
         self.start_listed();
     }
 
-    /// Reads each new member list. A change may have been made although its answer was lost.
+    /// Reads each new member list, because a change may have taken effect even though its answer was lost.
     pub(crate) fn look_at_list(&mut self) {
         let number = self.invariants.last_view().map_or(0, |view| view.number);
         if self.changes.under_way.is_some_and(|(_, until)| self.now >= until)
@@ -126,7 +124,7 @@ impl World {
         }
     }
 
-    /// Starts listed members that do not run, as an operator would.
+    /// Starts listed members that are not running, as an operator would.
     pub(crate) fn start_listed(&mut self) {
         let Some(view) = self.invariants.last_view().cloned() else { return };
         for index in 0..self.members.len() {
@@ -145,7 +143,7 @@ impl World {
         self.invariants.was_ever_listed(identity) && !self.invariants.last_view().is_some_and(listed)
     }
 
-    /// Ends the process of a removed member and empties its store.
+    /// Stops a removed member's process and empties its store.
     pub(crate) fn dismiss(&mut self, index: usize) -> super::invariants::Check {
         let member = &self.members[index];
         let knows = member.known_view().map_or(0, |view| view.number);

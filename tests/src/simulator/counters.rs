@@ -1,5 +1,4 @@
-//! Counts how often each rare branch was reached. A suite has not tested the branches that it never
-//! reached.
+//! Counts how often each rare branch is reached, because a branch that a suite never reaches is untested.
 
 use std::collections::BTreeMap;
 
@@ -180,7 +179,7 @@ const MUST_BE_REACHED: &[&str] = &[
     "writes stopped by their token",
 ];
 
-/// Number of hits by name.
+/// Hit counts by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counters(BTreeMap<&'static str, u64>);
 
@@ -239,12 +238,12 @@ impl Counters {
         });
     }
 
-    /// Number of hits of this name.
+    /// The hit count for this name.
     pub fn get(&self, name: &str) -> u64 {
         self.0.get(name).copied().unwrap_or(0)
     }
 
-    /// Adds the counters of another run.
+    /// Adds another run's counters.
     pub fn merge(&mut self, other: &Counters) {
         for (name, times) in &other.0 {
             self.add(name, *times);
@@ -256,7 +255,7 @@ impl Counters {
         self.0.iter().map(|(name, times)| (*name, *times))
     }
 
-    /// The rare branches, ops, commands and queries without a hit.
+    /// The rare branches, ops, commands and queries that were never hit.
     pub fn missed(&self) -> Vec<&'static str> {
         MUST_BE_REACHED.iter().copied().filter(|name| self.get(name) == 0).chain(self.missed_ops()).collect()
     }

@@ -1,4 +1,4 @@
-//! Damages a medium: bits flip, blocks read as zeros or garbage. Only one or two places are damaged
+//! Damages a medium by flipping bits, or by making blocks read as zeros or garbage. Only one or two places are damaged
 //! at a time, because the format stores critical data twice.
 
 use std::fmt;
@@ -7,14 +7,14 @@ use nvm_log::sim::SimDisk;
 
 use super::dice::Dice;
 
-/// Superblocks, flush marks and control slots lie below this offset, the log buffer above.
+/// Superblocks, flush marks and control slots lie below this offset, and the log buffer lies above it.
 const RING_BEGIN: usize = 0x1_8000;
 /// Offsets of the flush marks.
 const MARKS: [usize; 2] = [0x2000, 0x3000];
-/// Attempts to find a place that holds data.
+/// Number of attempts to find a place that holds data.
 const TRIES: usize = 32;
 const LINE: usize = 64;
-/// Largest number of bits that flip together.
+/// Maximum number of bits that flip together.
 const FLIPS_MAX: u64 = 4;
 
 /// Kind of damage.
@@ -53,7 +53,7 @@ pub(crate) fn damage(disk: &SimDisk, dice: &mut Dice) -> Places {
     Places((0..places).filter_map(|_| damage_one(disk, dice)).collect())
 }
 
-/// Flips a bit in both flush marks, and in the last frame of a log that is in its first lap.
+/// Flips a bit in both flush marks, and in the last frame of a log that has not wrapped around yet.
 pub(crate) fn last_frame_and_marks(disk: &SimDisk) -> Places {
     let last = disk.visible()[0].iter().rposition(|byte| *byte != 0);
     let places: Vec<_> = MARKS.into_iter().chain(last).map(|at| (Kind::Flip, 0, at)).collect();

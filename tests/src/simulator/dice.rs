@@ -1,7 +1,7 @@
 //! The only source of randomness in a run, so that a seed determines the run.
 //!
-//! It uses only the raw numbers of the generator and no range functions of a library. Stored seeds
-//! must mean the same after an update.
+//! It uses only the generator's raw output rather than a library's range functions, so that stored seeds keep their
+//! meaning after a dependency update.
 
 use rand_pcg::Pcg64Mcg;
 use rand_pcg::rand_core::{Rng, SeedableRng};
@@ -10,7 +10,7 @@ use rand_pcg::rand_core::{Rng, SeedableRng};
 #[derive(Clone, Debug)]
 pub(crate) struct Dice(Pcg64Mcg);
 
-/// Probabilities are given in parts of a million.
+/// Probabilities are given in parts per million.
 pub(crate) const MILLION: u64 = 1_000_000;
 
 impl Dice {
@@ -22,7 +22,7 @@ impl Dice {
         self.0.next_u64()
     }
 
-    /// A number in 0..bound, evenly distributed. `bound` is at least 1.
+    /// A uniformly distributed number in 0..bound. `bound` must be at least 1.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         ((u128::from(self.number()) * u128::from(bound)) >> 64) as u64
     }
@@ -31,7 +31,7 @@ impl Dice {
         self.below(len as u64) as usize
     }
 
-    /// A number in low..=high, evenly distributed.
+    /// A uniformly distributed number in low..=high.
     pub(crate) fn between(&mut self, (low, high): (u64, u64)) -> u64 {
         low + self.below(high - low + 1)
     }
@@ -46,7 +46,7 @@ impl Dice {
         value.clamp(low, high)
     }
 
-    /// True with this probability, in parts of a million.
+    /// True with this probability, in parts per million.
     pub(crate) fn chance(&mut self, per_million: u64) -> bool {
         per_million > 0 && self.below(MILLION) < per_million
     }

@@ -94,7 +94,7 @@ impl World {
         }
     }
 
-    /// The member that reports that it serves as primary.
+    /// The member that reports being the active primary.
     pub(crate) fn serving(&self) -> Option<usize> {
         self.members.iter().position(|member| member.process.as_ref().is_some_and(|process| process.serving))
     }
@@ -108,7 +108,7 @@ impl World {
         }
     }
 
-    /// Stops a member for longer than any timer. If only its process stops, its clock continues. If its
+    /// Pauses a member for longer than any timer. If only its process is paused, its clock keeps running, but if its
     /// machine is suspended (`asleep`), its clock stops too.
     fn stand_still(&mut self, index: usize, asleep: bool) {
         let until = (self.now + self.media_dice.spread(self.plan.medium.still_us)).min(self.safe_at);
@@ -133,7 +133,7 @@ impl World {
         }
     }
 
-    /// The medium accepts no more writes from some moment on.
+    /// Makes the medium reject all writes from some point on.
     fn fail_store(&mut self, index: usize) {
         let kind = *self.media_dice.pick(&[ErrorKind::WriteZero, ErrorKind::Other]);
         let operations = self.media_dice.spread((1, 64)) as usize - 1;

@@ -1,7 +1,7 @@
 //! A run with up to a thousand lock clients, whose only fault is a primary that hangs.
 //!
-//! The hang is shorter than all time limits of a client. So clients find the next primary during
-//! the hang only if a late answer makes them search for it.
+//! The hang is shorter than all of a client's timeouts, so clients only find the next primary during the hang if an
+//! overdue answer prompts them to search for it.
 
 use rsm::Timing;
 
@@ -10,15 +10,15 @@ use super::plan::{Fault, Plan};
 use super::world::World;
 use super::{Durability, Options, Workload};
 
-/// Time until the primary hangs, and then for which it hangs, in µs.
+/// Time until the primary hangs, and also how long it hangs, in µs.
 const HALF_US: u64 = 2_000_000;
-/// Delay of a message and duration of a flush, in µs.
+/// Message delay and flush duration, in µs.
 const QUICK_US: (u64, u64) = (100, 500);
 /// Number of locks. After each op, the invariants read all of them as one page.
 const NAMES: u64 = 100;
 
 impl Plan {
-    /// The plan of such a run. Leases and the timers of members have their default values.
+    /// The plan for such a run. Leases and member timers have their default values.
     pub(crate) fn with_hung_primary(dice: &mut Dice, seed: u64, clients: usize, has_storm: bool) -> Plan {
         let workload = Some(Workload::Locks);
         let durability = Some(Durability::Durable);

@@ -1,14 +1,14 @@
-//! The expected content of a store after each record. Every opening of a store is compared with it.
+//! The expected contents of a store after each record, which are checked whenever a store is opened.
 //!
-//! Records become durable in the order in which they were requested. An opening therefore finds the
-//! image after some record, not earlier than the last one that was reported as durable.
+//! Records become durable in the order in which they were requested. Opening a store must therefore yield the image
+//! after some record, no earlier than the last one reported as durable.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use rsm::{Control, Entry, Record, SnapshotImage, StoredState, Viewstamp};
 
-/// Expected content of a store after some record.
+/// The expected contents of a store after some record.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Image {
     pub(crate) control: Control,
@@ -47,7 +47,8 @@ impl Image {
     /// Applies a record as the log on a medium would.
     ///
     /// # Errors
-    /// The record does not fit the content: the core has lost track of its own store.
+    /// Fails if the record is inconsistent with the contents, which means that the core has lost track of its own
+    /// store.
     pub(crate) fn apply(&mut self, record: &Record) -> Result<(), String> {
         match record {
             Record::Control(control) => self.control = control.clone(),
@@ -93,8 +94,8 @@ impl Image {
 
     fn take_snapshot(&mut self, image: &Arc<SnapshotImage>, release: u64) -> Result<(), String> {
         let before = self.snapshot.as_ref().map_or(0, |image| image.viewstamp.op);
-        // The core may store the same snapshot again to replace a damaged copy. The log may have released
-        // the entry at its end.
+        // The core may store the same snapshot again to replace a damaged copy. The log may already have released the
+        // entry at which that snapshot ends.
         let is_again = self.snapshot.as_ref().is_some_and(|known| known.viewstamp == image.viewstamp);
         if !is_again && !self.holds(image.viewstamp) {
             return Err(format!("a snapshot at {}, which is not in the log", image.viewstamp));
@@ -133,9 +134,9 @@ impl Image {
         Ok(())
     }
 
-    /// Whether an opened store has this content. Released entries may still be present. If the medium
-    /// was `damaged`, the store may have fallen back to the previous snapshot, if the log continues
-    /// from it. The log may then also lack entries that the snapshot covers.
+    /// Whether an opened store has these contents. Released entries may still be present. If the medium was `damaged`,
+    /// the store may have fallen back to the previous snapshot, provided that the log continues from it. The log may
+    /// then also be missing entries that the snapshot covers.
     pub(crate) fn is_what(&self, found: &StoredState, damaged: bool) -> bool {
         let snapshot_op = found.snapshot.as_ref().map_or(0, |image| image.viewstamp.op);
         let own_op = self.snapshot.as_ref().map_or(0, |image| image.viewstamp.op);
@@ -152,16 +153,16 @@ impl Image {
         found.control == self.control && same_snapshot && goes_on && chained && same
     }
 
-    /// Number of released entries that were found, and number of entries that are missing at the
-    /// start. One of the two is zero.
+    /// The number of released entries that were found, and the number missing from the start of the log. One of the two
+    /// is zero.
     fn difference(&self, found: &StoredState) -> (usize, usize) {
         let found = found.entries.len();
         let own = self.entries.len();
         (found.saturating_sub(own), own.saturating_sub(found))
     }
 
-    /// Changes the image to what the opening found: with released entries that are still present, and
-    /// possibly with an older snapshot. Also returns these entries.
+    /// Updates the image to match the opened store, including released entries that are still present and possibly an
+    /// older snapshot. Also returns those entries.
     pub(crate) fn completed(mut self, found: &StoredState) -> (Image, Vec<Arc<Entry>>) {
         let (released, left_behind) = self.difference(found);
         self.entries.drain(..left_behind);
@@ -174,7 +175,7 @@ impl Image {
     }
 }
 
-/// Last viewstamp that an opening found.
+/// The last viewstamp in an opened store.
 pub(crate) fn last_of(found: &StoredState) -> Viewstamp {
     let snapshot = found.snapshot.as_ref().map(|image| image.viewstamp).unwrap_or_default();
     found.entries.last().map_or(snapshot, |entry| entry.viewstamp)

@@ -1,7 +1,7 @@
-//! The committed history and the result of executing it. Members and clients are compared with it.
+//! The committed history and the result of executing it, which members and clients are checked against.
 //!
-//! The first member that reports a commit adds it, and nothing is ever removed. All later reports,
-//! executions and answers must agree.
+//! A commit is added when the first member reports it, and nothing is ever removed. All later reports, executions and
+//! answers must agree with it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::mutation::Mutation;
 use super::plan::{Plan, Workload};
 use super::workload::register::{CommandId, Register, decode_command};
 
-/// An op of the committed history.
+/// An op in the committed history.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Op {
     /// Hash of the state after the op.
@@ -35,13 +35,13 @@ struct Known {
 pub(crate) struct Ledger {
     plan: Plan,
     entries: BTreeMap<Viewstamp, Known>,
-    /// Last op of each incarnation's installed snapshots. The incarnation holds everything below.
+    /// The last op of each incarnation's installed snapshots. The incarnation holds everything below that op.
     installed: BTreeMap<Incarnation, u64>,
     /// Committed entries, ascending.
     committed: Vec<Viewstamp>,
-    /// Their ops, from op 1.
+    /// The ops of those entries, starting with op 1.
     ops: Vec<Op>,
-    /// Reference machine. Absent only while an entry is executed.
+    /// The reference machine, which is only absent while an entry is being executed.
     reference: Option<Replicated>,
     /// Hash of the empty machine.
     first_hash: u64,
@@ -51,7 +51,7 @@ pub(crate) struct Ledger {
 impl Ledger {
     pub(crate) fn new(plan: &Plan, mutation: Mutation) -> Self {
         let mut reference = Replicated::new(plan, 0, usize::MAX).with_bug(mutation);
-        // A machine collects effects only while it serves, and the checks read them.
+        // A machine only collects effects while it is serving, and the checks need to read them.
         if let Some(machine) = reference.locks_mut() {
             machine.set_serving(true);
             if plan.locks.watches.watchers > 0 {
@@ -93,10 +93,10 @@ impl Ledger {
         machine.restore(snapshot).ok().map(|()| machine.hash())
     }
 
-    /// A member has or sends an entry.
+    /// Records that a member holds or sends an entry.
     ///
     /// # Errors
-    /// Another entry with this viewstamp was seen.
+    /// Fails if a different entry with this viewstamp has been seen.
     pub(crate) fn see(&mut self, entry: &Arc<Entry>) -> Check {
         let known = self
             .entries
@@ -114,7 +114,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// A store holds an entry durably.
+    /// Records that a store holds an entry durably.
     pub(crate) fn hold(&mut self, holder: Incarnation, viewstamp: Viewstamp) {
         if let Some(known) = self.entries.get_mut(&viewstamp)
             && !known.holders.contains(&holder)
@@ -123,7 +123,7 @@ impl Ledger {
         }
     }
 
-    /// A store holds another member's snapshot durably.
+    /// Records that a store holds another member's snapshot durably.
     pub(crate) fn install(&mut self, holder: Incarnation, op: u64) {
         let last = self.installed.entry(holder).or_default();
         *last = op.max(*last);
@@ -151,7 +151,7 @@ impl Ledger {
         &self.committed[self.committed.partition_point(|viewstamp| viewstamp.op <= op)..]
     }
 
-    /// An op of the history; op 0 is the empty state.
+    /// An op in the history. Op 0 is the empty state.
     pub(crate) fn op(&self, op: u64) -> Option<Op> {
         match op.checked_sub(1) {
             None => Some(Op { hash: self.first_hash, command: None }),
@@ -177,11 +177,11 @@ impl Ledger {
         at == viewstamp
     }
 
-    /// A primary reports everything up to this viewstamp as committed. Returns the entries to
-    /// execute, in order.
+    /// Handles a primary's report that everything up to this viewstamp is committed. Returns the entries to execute, in
+    /// order.
     ///
     /// # Errors
-    /// It does not continue the committed history.
+    /// Fails if the viewstamp does not extend the committed history.
     pub(crate) fn commit(&self, viewstamp: Viewstamp) -> Result<Vec<Arc<Entry>>, Violation> {
         let top = self.top();
         let mut fresh = Vec::new();
@@ -212,10 +212,10 @@ impl Ledger {
         self.reference = Some(reference);
     }
 
-    /// An op was executed. `command` is `None` for a barrier.
+    /// Records that an op was executed. `command` is `None` for a barrier.
     ///
     /// # Errors
-    /// The command was executed before.
+    /// Fails if the command has been executed before.
     pub(crate) fn executed(&mut self, op: u64, hash: u64, command: Option<&[u8]>) -> Check {
         let id = command.filter(|_| self.plan.workload == Workload::Register).and_then(decode_command);
         self.ops.push(Op { hash, command: id });

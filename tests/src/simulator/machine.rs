@@ -1,8 +1,6 @@
-//! The state machine that the members of a run replicate. It also lists the ops that it has
-//! executed since the last look.
+//! The state machine that a run's members replicate. It also lists the ops that it has executed since the last check.
 //!
-//! The list contains the number of each op and the hash of the state after it. It is not part of
-//! the state.
+//! The list contains each op's number and the hash of the resulting state, but is not itself part of the state.
 
 use lock_server::machine::Machine;
 use rsm::{SnapshotPart, StateMachine};
@@ -37,10 +35,9 @@ pub(crate) struct Replicated {
     /// Last op executed here, or 0 after a restore.
     op: u64,
     fresh: Vec<Executed>,
-    /// An op that came out of order, as (last, next). Reported once.
+    /// An op that arrived out of order, as (last, next). It is only reported once.
     disorder: Option<(u64, u64)>,
-    /// Largest part of a snapshot in bytes. It is small, so that the small states of a run have
-    /// many parts.
+    /// Maximum size of a snapshot part, in bytes. It is kept small so that even a run's small states have many parts.
     part_bytes: usize,
     /// The snapshot that is being taken in parts.
     under_way: Option<UnderWay>,
@@ -48,7 +45,7 @@ pub(crate) struct Replicated {
     bug: Option<Bug>,
 }
 
-/// A snapshot in parts and its expected content.
+/// A snapshot being taken in parts, and its expected contents.
 #[derive(Debug)]
 struct UnderWay {
     whole: Vec<u8>,
@@ -56,18 +53,17 @@ struct UnderWay {
     began_at: u64,
 }
 
-/// Results of snapshots in parts since the last look.
+/// The results of snapshots taken in parts since the last check.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Parted {
-    /// Op of a snapshot that differed from the state at this op.
+    /// The op of a snapshot that differed from the state at that op.
     pub(crate) torn: Option<u64>,
-    /// Number of snapshots that were finished after further ops.
+    /// Number of snapshots that were finished after further ops had been executed.
     pub(crate) overtaken: u64,
 }
 
 impl Replicated {
-    /// The empty machine of a plan's workload. `ballast_bytes` makes the snapshots of a register
-    /// larger.
+    /// An empty machine for the plan's workload. `ballast_bytes` pads a register's snapshots.
     pub(crate) fn new(plan: &Plan, ballast_bytes: usize, part_bytes: usize) -> Self {
         let service = match plan.workload {
             Workload::Register => Service::Register(Register::new(ballast_bytes)),
@@ -78,7 +74,7 @@ impl Replicated {
         Replicated { service, op: 0, fresh: Vec::new(), disorder: None, part_bytes, under_way: None, parted, bug: None }
     }
 
-    /// The same machine with the run's injected bug, if that is a bug of a state machine.
+    /// The same machine with the run's injected bug, if that is a state machine bug.
     pub(crate) fn with_bug(self, mutation: Mutation) -> Self {
         Replicated { bug: mutation.bug(), ..self }
     }
@@ -88,13 +84,12 @@ impl Replicated {
         std::mem::take(&mut self.parted)
     }
 
-    /// Whether a snapshot has missing parts.
+    /// Whether a snapshot still has parts to come.
     pub(crate) fn is_in_snapshot(&self) -> bool {
         self.under_way.is_some()
     }
 
-    /// Checks a part of a snapshot and passes it on. Cuts the parts here if the machine returns its
-    /// snapshot as a whole.
+    /// Checks a snapshot part and passes it on. If the machine returns its snapshot whole, it is split into parts here.
     fn check_part(&mut self, part: Option<SnapshotPart>) -> SnapshotPart {
         let Some(under_way) = &mut self.under_way else { return SnapshotPart { bytes: Vec::new(), is_last: true } };
         let UnderWay { whole, given, began_at } = under_way;
@@ -103,7 +98,7 @@ impl Replicated {
             let bytes = rest[..rest.len().min(self.part_bytes)].to_vec();
             SnapshotPart { is_last: bytes.len() == rest.len(), bytes }
         });
-        // The last part may be empty, because a machine need not know that nothing is left.
+        // The last part may be empty, because a machine may not know in advance that nothing is left.
         let is_right = rest.starts_with(&part.bytes) && (!part.is_last || part.bytes.len() == rest.len());
         if !is_right {
             self.parted.torn.get_or_insert(*began_at);
@@ -116,7 +111,7 @@ impl Replicated {
         part
     }
 
-    /// Ops executed since the last call, and an op that came out of order as (last, next).
+    /// The ops executed since the last call, and any op that arrived out of order, as (last, next).
     pub(crate) fn take_fresh(&mut self) -> (Vec<Executed>, Option<(u64, u64)>) {
         (std::mem::take(&mut self.fresh), self.disorder.take())
     }

@@ -1,6 +1,6 @@
-//! How a seed's media behave, and which faults of media and machines it has.
+//! How a seed's storage media behave, and which media and machine faults it includes.
 //!
-//! These choices use their own random source, so that the other choices of old seeds stay the same.
+//! These choices use their own random source, so that old seeds keep their other choices.
 
 use super::dice::Dice;
 use super::plan::Fault;
@@ -10,7 +10,7 @@ use super::plan::Fault;
 pub enum Durability {
     /// All flushed data survives.
     Durable,
-    /// The host's memory: survives the end of the process, but not of the machine.
+    /// The host's memory, which survives a process exit but not a machine crash.
     Memory,
     /// Nothing survives the process. Each start is a new incarnation.
     Process,
@@ -47,27 +47,26 @@ impl std::fmt::Display for Durability {
 #[derive(Clone, Debug)]
 pub(crate) struct MediumPlan {
     pub(crate) durability: Durability,
-    /// Size in bytes of what the medium keeps or loses as a whole: a word, a cache line, a sector,
-    /// a page.
+    /// Size in bytes of the unit that the medium keeps or loses atomically: a word, a cache line, a sector or a page.
     pub(crate) unit_bytes: usize,
-    /// The flush mark is flushed at once, so that damage never looks like a torn end of the log.
+    /// The flush mark is flushed immediately, so that damage never looks like a torn log tail.
     pub(crate) flush_mark_is_sync: bool,
     pub(crate) log_bytes: u64,
     /// Probability that the machine dies with its process.
     pub(crate) machine_dies: u64,
     /// Probability of a crash during a flush.
     pub(crate) crash_in_flush: u64,
-    /// Probability that the opening of a store is interrupted.
+    /// Probability that opening a store is interrupted.
     pub(crate) interrupt: u64,
     /// Probability that a planned stop is clean.
     pub(crate) stops_clean: u64,
-    /// Duration of a pause of a process or machine, in µs.
+    /// Duration of a process or machine pause, in µs.
     pub(crate) still_us: (u64, u64),
     /// Size of a clock jump, in µs.
     pub(crate) jump_us: (u64, u64),
 }
 
-/// Smallest and largest log buffer in bytes. It is small, so that it fills up soon.
+/// Minimum and maximum log buffer size, in bytes. The buffer is small so that it fills up quickly.
 const LOG_BYTES: (usize, usize) = (64 << 10, 256 << 10);
 const LATER_FAULTS: [Fault; 6] =
     [Fault::Damage, Fault::StoreFails, Fault::RollingRestart, Fault::LongPause, Fault::Suspend, Fault::ClockJump];
@@ -104,14 +103,14 @@ impl MediumPlan {
         }
     }
 
-    /// Sets the size of the log buffer to about this many bytes. Returns the real size.
+    /// Sets the log buffer size to roughly this many bytes, and returns the actual size.
     pub(crate) fn choose_log_size(&mut self, about_bytes: usize) -> usize {
         let bytes = about_bytes.next_multiple_of(4096).clamp(LOG_BYTES.0, LOG_BYTES.1);
         self.log_bytes = bytes as u64;
         bytes
     }
 
-    /// Draws the faults of media, clocks and machines for a seed.
+    /// Draws a seed's media, clock and machine faults.
     pub(crate) fn draw_faults(dice: &mut Dice) -> Vec<Fault> {
         let share = *dice.pick(&[0, 200_000, 500_000]);
         LATER_FAULTS.into_iter().filter(|_| dice.chance(share)).collect()

@@ -18,14 +18,14 @@ use super::store::Store;
 use super::workload::asking::address_of;
 use super::workload::locks::Edge;
 
-/// A local clock with its own start and rate.
+/// A local clock with its own offset and rate.
 #[derive(Clone, Copy, Debug)]
 struct Clock {
     started_at: u64,
     offset: Micros,
     rate: u64,
     slept_us: u64,
-    /// Begin and end of the machine's last suspension.
+    /// Start and end of the machine's last suspension.
     sleep: (u64, u64),
 }
 
@@ -33,16 +33,16 @@ struct Clock {
 #[derive(Debug)]
 pub(crate) struct Member {
     pub(crate) store: Store,
-    /// Set in the mode `ring`.
+    /// Set in `ring` mode.
     pub(crate) pair: Option<Pair>,
-    /// The process, if it runs.
+    /// The process, if it is running.
     pub(crate) process: Option<Process>,
-    /// A process that repairs its log. The member is down meanwhile.
+    /// A process that is repairing its log. The member is down in the meantime.
     pub(crate) repairing: Option<Repairing>,
     pub(crate) flush_is_slow: bool,
-    /// A start is scheduled.
+    /// Whether a start is scheduled.
     pub(crate) starts: bool,
-    /// Time of the last loss of its store.
+    /// When it last lost its store.
     pub(crate) lost_at: u64,
 }
 
@@ -53,25 +53,25 @@ pub(crate) type Core = Replica<Replicated>;
 #[derive(Debug)]
 pub(crate) struct Process {
     pub(crate) replica: Core,
-    /// Its part in the mode `ring`.
+    /// Its role in `ring` mode.
     pub(crate) ring: Option<RingMember>,
     pub(crate) run: Run,
     clock: Clock,
-    /// Inputs that arrived and wait for the next step.
+    /// Inputs that have arrived and are waiting for the next step.
     pub(crate) inbox: VecDeque<Input>,
-    /// A step is scheduled.
+    /// Whether a step is scheduled.
     pub(crate) wakes: bool,
     /// End of a pause in true time.
     pub(crate) paused_until: u64,
-    /// Messages that wait until their record is durable.
+    /// Messages that are held until their record is durable.
     pub(crate) held: Vec<rsm::Send>,
-    /// A flush is under way.
+    /// Whether a flush is in progress.
     pub(crate) flushing: bool,
     /// Snapshots that did not fit on the disk. The core learns of them before it learns which later
     /// records are durable.
     pub(crate) no_room: Vec<Viewstamp>,
     pub(crate) serving: bool,
-    /// Edge of the lock service.
+    /// The lock service's edge.
     pub(crate) edge: Edge,
 }
 
@@ -103,10 +103,10 @@ impl Member {
         self.store.asked.control.cluster()
     }
 
-    /// Starts the process from the content of the store.
+    /// Starts the process from the store's contents.
     ///
     /// # Errors
-    /// The core refuses the store.
+    /// Fails if the core rejects the store.
     pub(crate) fn start(
         &mut self,
         plan: &Plan,
@@ -154,7 +154,7 @@ impl Member {
 }
 
 impl Process {
-    /// Reading of the member's clock at this true time.
+    /// What the member's clock reads at this true time.
     pub(crate) fn read_clock(&self, now: u64) -> Micros {
         self.clock.read(now)
     }
@@ -183,7 +183,7 @@ impl Process {
         (local_us * MILLION / self.clock.rate).max(1)
     }
 
-    /// Takes out the held messages whose record is durable.
+    /// Removes and returns the held messages whose record is durable.
     pub(crate) fn release(&mut self, is_durable: impl Fn(RecordNumber) -> bool) -> Vec<rsm::Send> {
         let (free, held) = std::mem::take(&mut self.held).into_iter().partition(|send| is_durable(send.after));
         self.held = held;

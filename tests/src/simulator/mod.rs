@@ -1,31 +1,31 @@
 //! A whole cluster on one thread: cores, stores, clocks, network and clients, driven by one seed.
 //!
-//! A run has two halves. In the first half, faults happen. Processes crash and pause, stores are
-//! lost, links break, messages are lost, duplicated and delayed, clocks differ and jump, and
-//! machines are suspended. In the second half there are no faults, and the cluster must return to
-//! normal: a primary serves, and all members are in sync with the same state. `invariants` are
-//! checked all the time. The seed also chooses what is replicated and what clients do (`workload`).
+//! A run has two halves. In the first, faults happen: processes crash and pause, stores are lost, links break, messages
+//! are lost, duplicated and delayed, clocks differ and jump, and machines are suspended. The second half has no faults,
+//! and the cluster must return to normal, with an active primary and all members in sync with the same state. The
+//! `invariants` are checked throughout. The seed also determines what is replicated and what the clients do
+//! (`workload`).
 //!
-//! The stores are real. Records pass through the code of the log writer into the real log on a
-//! simulated medium. A crash keeps any part of the data that was not flushed, and the real code
-//! then opens the store (`store.rs`, `restarts.rs`). Members repair damaged logs with the help of
-//! others (`repairs.rs`, `widespread.rs`). In the mode `ring`, hosts lose their memory (`ring.rs`).
+//! The stores are real: records pass through the log writer into the real log, on a simulated medium. A crash preserves
+//! an arbitrary part of the unflushed data, and the real code then opens the store (`store.rs`, `restarts.rs`). Members
+//! repair damaged logs with each other's help (`repairs.rs`, `widespread.rs`). In `ring` mode, hosts lose their memory
+//! (`ring.rs`).
 //!
 //! The product's cores decide whether a member uses its store, waits, or gives up its incarnation. If the
 //! faults cause a loss that the guarantees exclude, the run ends and reports it ([`Outcome::excluded_loss`]).
 //!
-//! Each seed draws its own set of faults (`plan.rs`). In some runs, disks or links stay slow after the
-//! other faults, and the cluster must serve in spite of that (`slowness.rs`). In others, members pause
-//! briefly again and again (`short_pauses.rs`).
+//! Each seed draws its own set of faults (`plan.rs`). In some runs, disks or links stay slow after the other faults
+//! have ended, and the cluster must be available regardless (`slowness.rs`). In others, members suffer repeated short
+//! pauses (`short_pauses.rs`).
 //!
 //! # Limits of this implementation
 //!
 //! - Each medium is damaged in one or two places at a time.
-//! - The caches of the operating system are simulated only as far as [`nvm_log::medium`] promises.
-//! - Cores write no log lines, so blocked output is not simulated. A member that hangs in a log line
-//!   looks like a paused one.
-//! - Members' clocks jump only in runs without locks, because leases rely on monotonic clocks with
-//!   about the right rate.
+//! - The operating system's caches are only simulated to the extent that [`nvm_log::medium`] specifies.
+//! - Cores write no log lines, so blocked output is not simulated. A member that hangs while logging looks like a
+//!   paused one.
+//! - Members' clocks only jump in runs without locks, because leases rely on monotonic clocks that run at about the
+//!   right rate.
 
 mod broken_table;
 mod changes;
@@ -77,21 +77,21 @@ pub use scenarios::Scenario;
 pub use test_seeds::{branch_seeds, injected_bug_seeds};
 use world::World;
 
-/// Options of a run.
+/// Options for a run.
 #[derive(Clone, Debug, Default)]
 pub struct Options {
-    /// Number of members instead of the seed's choice.
+    /// Overrides the seed's number of members.
     pub members: Option<usize>,
-    /// Workload instead of the seed's choice.
+    /// Overrides the seed's workload.
     pub workload: Option<Workload>,
-    /// Durability mode instead of the seed's choice.
+    /// Overrides the seed's durability mode.
     pub durability: Option<Durability>,
     /// Damages most media at once in every run.
     pub damage_many: bool,
     /// Number of lock clients for a run whose only fault is a primary that hangs.
     pub hung_primary: Option<usize>,
-    /// The connections of that primary break, so that all clients search at once. The next primary takes
-    /// connections slowly.
+    /// That primary's connections break, so that all clients reconnect at once, and the next primary is slow to accept
+    /// connections.
     pub storm: bool,
     /// A fixed sequence of faults instead of random ones.
     pub scenario: Option<Scenario>,
@@ -114,24 +114,24 @@ pub struct Outcome {
     pub events: u64,
     /// Simulated time, µs.
     pub simulated_us: u64,
-    /// Hash of the whole trace. Equal seeds have equal hashes.
+    /// Hash of the whole trace. The same seed always gives the same hash.
     pub trace_hash: u64,
     /// Rare branches that were reached.
     pub counters: Counters,
     /// The violated invariant, if any.
     pub failure: Option<Violation>,
-    /// The loss beyond the guarantees that has ended the run, if any.
+    /// The loss beyond the guarantees that ended the run, if any.
     pub excluded_loss: Option<String>,
     /// Last lines of the trace.
     pub trace: Vec<String>,
 }
 
 thread_local! {
-    /// Message of a panic in this thread's simulation. `None` outside of a simulation.
+    /// The panic message from this thread's simulation. `None` outside a simulation.
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Runs a seed. A panic of a core counts as a violation.
+/// Runs a seed. A panic in a core counts as a violation.
 pub fn run(seed: u64, options: &Options) -> Outcome {
     catch_panics();
     let mut world = World::new(seed, options);
@@ -160,8 +160,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     }
 }
 
-/// Report of a failed run: the violated invariant, the command that repeats it, and the end of the
-/// trace.
+/// The report for a failed run: the violated invariant, the command that reproduces it, and the end of the trace.
 pub fn report(outcome: &Outcome, options: &Options) -> String {
     const LINES: usize = 60;
     let Some(Violation { rule, detail, .. }) = &outcome.failure else { return String::new() };
@@ -182,7 +181,7 @@ pub fn report(outcome: &Outcome, options: &Options) -> String {
     )
 }
 
-/// Keeps the message of a panic inside a simulation instead of printing it.
+/// Captures the message of a panic inside a simulation instead of printing it.
 fn catch_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {

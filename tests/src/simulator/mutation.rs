@@ -1,6 +1,6 @@
-//! Bugs that are injected one at a time, to prove that each checker of the simulator can fail.
+//! Bugs that are injected one at a time, to prove that each of the simulator's checkers can fail.
 //!
-//! A checker is a file that reports violations. [`BUGS`] names at least one bug for each file in `invariants/`, and for
+//! A checker is a file that reports violations. [`BUGS`] lists at least one bug for each file in `invariants/`, and for
 //! the other main checkers. The bugs wrap the real code: see `broken_table.rs`, `workload/locks/broken_client.rs`,
 //! [`crate::broken_output`], and `broken_rules.rs` in `rsm`.
 
@@ -9,7 +9,7 @@ use super::workload::locks::ClientBug;
 use super::{Durability, Options, Outcome, Scenario, Workload};
 use crate::broken_output::OutputBug;
 
-/// Number of clients that reconnect at once in a storm.
+/// Number of clients in a reconnect storm.
 const STORM_CLIENTS: usize = 50;
 
 /// All bugs, each with the checker that must catch it.
@@ -63,7 +63,7 @@ const BUGS: &[InjectedBug] = &[
     client("ignores-revokes", ClientBug::IgnoresRevokes).proves("workload/locks/rest.rs"),
     client("stampedes", ClientBug::Stampedes).proves("workload/locks/attaching.rs").needs(Run::Storm),
     bug("unfenced-resource", Bug::UnfencedResource).proves("invariants/lock_fencing.rs").needs(Run::Locks),
-    // Any checker may catch the other bugs of `rsm`. Its `witness-log-alone` is missing, because that bug only makes a
+    // The remaining `rsm` bugs may be caught by any checker. `witness-log-alone` is left out, because it only makes a
     // primary wait until another member takes over.
     replica("no-barrier"),
     replica("syncing-counts"),
@@ -105,7 +105,7 @@ pub(crate) enum Bug {
     UnfencedResource,
 }
 
-/// The kind of run that can show a bug.
+/// The kind of run that can expose a bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Run {
     Any,
@@ -156,7 +156,7 @@ impl InjectedBug {
         mutants().into_iter().find(|bug| bug.name == name)
     }
 
-    /// The options of a run that has this bug and can show it.
+    /// The options for a run that injects this bug and can expose it.
     pub fn options(&self) -> Options {
         let options = Options { mutant: Some(self.name.to_owned()), ..Options::default() };
         match self.run {
@@ -170,14 +170,15 @@ impl InjectedBug {
         }
     }
 
-    /// Whether the bug's own checker has ended this run. A run in which another one is faster proves nothing about it.
+    /// Whether this run was ended by the bug's own checker. A run in which another checker fires first proves nothing
+    /// about it.
     pub fn is_caught_in(&self, outcome: &Outcome) -> bool {
         let Some(violation) = &outcome.failure else { return false };
         self.checker.is_none_or(|checker| violation.checker.ends_with(&format!("simulator/{checker}")))
     }
 }
 
-/// The bug of a run, if it has one.
+/// A run's injected bug, if it has one.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Mutation(Option<InjectedBug>);
 
@@ -194,7 +195,7 @@ impl Mutation {
         self.bug() == Some(bug)
     }
 
-    /// Puts the bug into the replicas of this thread if `rsm` has it, and otherwise removes an earlier one.
+    /// Injects the bug into this thread's replicas if it is an `rsm` bug, and otherwise clears any earlier one.
     #[cfg(feature = "mutants")]
     pub(crate) fn switch_on(self) {
         let name = self.0.map(|injected| injected.name);

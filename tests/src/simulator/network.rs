@@ -14,7 +14,7 @@ pub(crate) struct Network {
     flapping: Option<(usize, usize)>,
     /// No loss, no duplicates, no delays.
     calm: bool,
-    /// Additional delay between members in µs, also while the network is calm.
+    /// Additional delay between members in µs, which applies even while the network is calm.
     pub(crate) slow_us: Option<(u64, u64)>,
 }
 
@@ -37,7 +37,7 @@ impl Network {
         self.client_arrivals(dice).map(|arrival| Some(arrival? + slow_us))
     }
 
-    /// Decides what happens to a message from or to a client.
+    /// Decides what happens to a message to or from a client.
     pub(crate) fn client_arrivals(&mut self, dice: &mut Dice) -> Arrivals {
         let plan = &self.plan;
         if self.calm {
@@ -54,7 +54,7 @@ impl Network {
         [Some(first), second]
     }
 
-    /// Whether another member notices at once that a process has ended.
+    /// Whether another member immediately notices that a process has died.
     pub(crate) fn tells_of_death(&self, dice: &mut Dice, from: usize, to: usize) -> bool {
         !self.blocked[from * self.members + to] && dice.chance(self.plan.unreachable)
     }

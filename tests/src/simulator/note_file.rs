@@ -1,4 +1,4 @@
-//! The file `flushed` beside a member's store. It is written from time to time, and never flushed.
+//! The `flushed` file next to a member's store. It is written from time to time, but never flushed.
 
 use rsm::storage::FlushNote;
 
@@ -8,7 +8,7 @@ use super::member::Core;
 pub(crate) struct NoteFile {
     /// What a starting process reads.
     pub(crate) content: Option<FlushNote>,
-    /// Content after the last loss of power.
+    /// The contents after the last power loss.
     durable: Option<FlushNote>,
     /// Earliest time of the next write, in µs.
     due_at: u64,

@@ -1,4 +1,4 @@
-//! The phases of a run: faults for some seconds, then none. Everything must return to normal.
+//! The phases of a run: a few seconds of faults, followed by none, during which everything must return to normal.
 
 use rsm::SlotState;
 
@@ -8,16 +8,16 @@ use super::plan::Workload;
 use super::store_losses;
 use super::world::{Event, World};
 
-/// Longest time in µs after the faults until an expected condition is true, for example that a
-/// primary serves or that all members are equal.
+/// How long after the faults an expected condition may take to become true, in µs. Examples are that a primary is
+/// active, or that all members are equal.
 const RECOVERY_BOUND_US: u64 = 20_000_000;
-/// Time in µs for which the primary of a healthy cluster must stay the same.
+/// How long a healthy cluster's primary must stay the same, in µs.
 const CALM_US: u64 = 1_500_000;
-/// Time in µs after which everything that was under way at the end of the faults is done.
+/// Time in µs after which everything that was in flight when the faults ended has finished.
 const SETTLE_US: u64 = 6_000_000;
-/// Answers to new commands that prove that a cluster serves.
+/// Number of answers to new commands that prove that a cluster is available.
 const PROOF_ANSWERS: u64 = 3;
-/// Largest delay in µs after the faults. The timers are made for such delays.
+/// Maximum delay after the faults, in µs. The timers are designed for delays of this size.
 const CALM_DELAY_US: u64 = 5_000;
 
 impl World {
@@ -91,7 +91,7 @@ impl World {
         self.trace.note(self.now, [8, 0, 0], || "the faults are over".to_owned());
     }
 
-    /// Some members stay away, at most as many as the view tolerates. The others must serve.
+    /// Keeps some members down, up to as many as the view tolerates. The others must serve clients.
     fn come_back_with_a_majority(&mut self) -> Check {
         let Some(away) = self.draw_away() else { return Ok(()) };
         self.invariants.counters.hit("recoveries of a bare majority");
@@ -108,8 +108,7 @@ impl World {
         })
     }
 
-    /// Chooses the members that stay away. A majority of in-sync stores stays up, and one of them
-    /// knows the last view.
+    /// Chooses the members that stay down. A majority of in-sync stores stays up, and one of them knows the last view.
     fn draw_away(&mut self) -> Option<Vec<bool>> {
         let last = self.invariants.last_view()?.clone();
         let count = self.members.len();
@@ -126,9 +125,9 @@ impl World {
         (bearable && in_sync >= last.majority() && known).then_some(away)
     }
 
-    /// Ends members with an empty store that knows no view, because they may ask only former members.
-    /// They start again with the current member list. A store that the last view lists as in sync is
-    /// kept, even if it does not know that view.
+    /// Stops members whose empty store knows no view, because they might only be asking former members. They restart
+    /// with the current member list. A store that the last view lists as in sync is kept, even if it does not know that
+    /// view.
     fn renew_configurations(&mut self) {
         if self.plan.spares == 0 || self.invariants.last_view().is_none() {
             return;
@@ -163,7 +162,8 @@ impl World {
         self.start_all(&vec![false; self.members.len()]);
     }
 
-    /// All members return. A primary serves, all are in sync and equal, and this stays so.
+    /// Brings all members back. A primary must become active, all members must be in sync and equal, and it must stay
+    /// that way.
     fn come_back_whole(&mut self, safe_at: u64) -> Check {
         self.start_whole();
         let answers = self.answers_ok;
@@ -192,11 +192,10 @@ impl World {
         Ok(())
     }
 
-    /// Whether one member serves and all run, know the same view and are in sync in it.
+    /// Whether one member is the active primary, and all members are running, know the same view and are in sync in it.
     pub(crate) fn is_in_order(&self) -> bool {
         let Some(last) = self.invariants.last_view() else { return false };
-        // A learner that may not be promoted, such as a witness beside one replica, stays a
-        // learner.
+        // A learner that may not be promoted, such as a witness alongside a single replica, stays a learner.
         let stays = |slot: &rsm::Slot| {
             slot.state == SlotState::Learner && !last.with_learner_promoted(slot.member).is_well_formed()
         };
@@ -235,7 +234,7 @@ impl World {
         })
     }
 
-    /// State of all members for a report.
+    /// The state of all members, for a report.
     pub(crate) fn describe(&self) -> String {
         let committed = self.invariants.ledger.top();
         let lines = self.members.iter().map(|member| {

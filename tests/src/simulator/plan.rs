@@ -1,7 +1,7 @@
-//! The plan of a run: which faults it has, and how strong they are.
+//! A run's plan: which faults it includes, and how severe they are.
 //!
-//! Each seed draws its own selection ("swarm testing", Groce et al., 2012). A run with all faults
-//! rarely reaches deep states, and one fault often hides what another would show.
+//! Each seed draws its own selection ("swarm testing", Groce et al., 2012), because a run with all faults rarely
+//! reaches deep states, and one fault often masks what another would reveal.
 
 use rsm::{Kind, Timing};
 
@@ -47,51 +47,51 @@ impl std::str::FromStr for Workload {
     }
 }
 
-/// A fault, or a request of an operator.
+/// A fault, or an operator request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
-    /// A member's process dies and starts again.
+    /// A member's process crashes and restarts.
     Crash,
     /// The same for the primary.
     CrashPrimary,
     /// All processes die at once.
     PowerFailure,
-    /// A member dies and returns with an empty store.
+    /// A member dies and comes back with an empty store.
     Wipe,
     /// A process pauses.
     Pause,
     /// One member is cut off from all others.
     Isolate,
-    /// Some links carry nothing in one direction.
+    /// Some links drop everything in one direction.
     OneWay,
     /// Two groups cannot reach each other.
     Split,
     /// Each member reaches only its neighbours.
     Chain,
-    /// One link fails and returns repeatedly.
+    /// One link repeatedly goes down and comes back.
     Flap,
     /// All links are restored.
     Heal,
     /// The primary is asked to hand over.
     HandOver,
-    /// The primary is asked to hand over, and its process ends a little later.
+    /// The primary is asked to hand over, and its process exits shortly afterwards.
     PlannedStop,
     /// A store becomes slow, or fast again.
     SlowStore,
     /// A member dies and finds its medium damaged.
     Damage,
-    /// A medium fails all writes, which ends the process.
+    /// A medium fails all writes, which makes the process exit.
     StoreFails,
-    /// The medium is damaged in one or two places while the member runs.
+    /// The medium is damaged in one or two places while the member is running.
     Rot,
     /// All members die, and most media are damaged, each in different places.
     DamageMany,
-    /// A member's disk becomes full or has room again. The log continues, but no snapshot can be
+    /// A member's disk fills up, or has space again. While it is full, the log continues but no snapshot can be
     /// written.
     FullDisk,
     /// All members restart, one after the other.
     RollingRestart,
-    /// A process pauses for much longer than any timer, while its clock continues.
+    /// A process pauses for much longer than any timer, while its clock keeps running.
     LongPause,
     /// A machine is suspended, and the member's clock stops.
     Suspend,
@@ -103,7 +103,7 @@ pub(crate) enum Fault {
     Remove,
     /// A member loses its store, and an operator replaces it.
     Replace,
-    /// The process of the primary pauses until all faults end.
+    /// The primary's process pauses until all faults end.
     HangPrimary,
 }
 
@@ -130,31 +130,31 @@ pub(crate) struct NetworkPlan {
     pub(crate) delay_us: (u64, u64),
     pub(crate) loss: u64,
     pub(crate) duplicate: u64,
-    /// Probability that a message or its duplicate arrives very late, after view changes.
+    /// Probability that a message or its duplicate arrives very late, several view changes later.
     pub(crate) late: u64,
     pub(crate) late_us: (u64, u64),
-    /// Probability that the others notice the end of a process at once.
+    /// Probability that the others immediately notice that a process has died.
     pub(crate) unreachable: u64,
 }
 
-/// Speed and crashes of the stores.
+/// The stores' speed and crash behaviour.
 #[derive(Clone, Debug)]
 pub(crate) struct StorePlan {
     pub(crate) flush_us: (u64, u64),
     pub(crate) slow_flush_us: (u64, u64),
-    /// Delay between a record's becoming durable and the report to the core.
+    /// Delay between a record becoming durable and the core being told.
     pub(crate) report_us: (u64, u64),
     /// Probability of a crash right after a flush, before the messages that waited for it are sent.
     pub(crate) crash_at_flush: u64,
-    /// Probability of a crash while an output is carried out.
+    /// Probability of a crash while an output is being carried out.
     pub(crate) crash_in_output: u64,
 }
 
-/// The plan of one run.
+/// The plan for one run.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) workload: Workload,
-    /// Plan of the lock workload.
+    /// The plan for the lock workload.
     pub(crate) locks: LockPlan,
     /// Members that bootstrap the cluster.
     pub(crate) members: usize,
@@ -165,14 +165,14 @@ pub(crate) struct Plan {
     pub(crate) clients: usize,
     /// Duration of the first half in µs.
     pub(crate) unsafe_us: u64,
-    /// No fault happens before a primary serves.
+    /// No fault happens until a primary is active.
     pub(crate) bootstraps_in_peace: bool,
     pub(crate) timing: Timing,
     pub(crate) snapshot_every_bytes: usize,
     pub(crate) log_capacity_bytes: usize,
     /// Additional state in bytes, which makes snapshots larger than one chunk.
     pub(crate) ballast_bytes: usize,
-    /// Largest part of a snapshot in bytes.
+    /// Maximum size of a snapshot part, in bytes.
     pub(crate) part_bytes: usize,
     pub(crate) command_bytes: (u64, u64),
     pub(crate) think_us: (u64, u64),
@@ -183,14 +183,13 @@ pub(crate) struct Plan {
     pub(crate) fault_every_us: (u64, u64),
     /// Faults to draw from. A fault that is listed twice is twice as likely.
     pub(crate) faults: Vec<Fault>,
-    /// Time in µs until a crashed process starts again.
+    /// Time in µs until a crashed process restarts.
     pub(crate) down_us: (u64, u64),
     /// Rate of the local clocks, in parts per million of true time.
     pub(crate) clock_rate: (u64, u64),
-    /// Time in µs between an input and the step that takes it in. Inputs that arrive in between
-    /// share the step.
+    /// Time in µs between an input and the step that processes it. Inputs that arrive in between share that step.
     pub(crate) group_us: (u64, u64),
-    /// After the faults, only a majority returns first and must serve.
+    /// After the faults, only a majority comes back at first, and must serve clients.
     pub(crate) majority_first: bool,
     /// Slow disks and links, which outlast the other faults.
     pub(crate) slowness: Option<Slowness>,
@@ -198,7 +197,7 @@ pub(crate) struct Plan {
     pub(crate) short_pauses: Option<ShortPauses>,
 }
 
-/// Largest number of parts of a large snapshot. With more parts it would never be finished.
+/// Maximum number of parts in a large snapshot. With more, it would never finish.
 const PARTS_OF_BALLAST: usize = 64;
 
 impl Plan {
@@ -215,8 +214,8 @@ impl Plan {
         if is_witness { Kind::Witness } else { Kind::Replica }
     }
 
-    /// Draws the plan of a seed. Options override it. Choices that were added later use their own
-    /// random source, so that old seeds keep their meaning.
+    /// Draws a seed's plan, subject to the overrides in the options. Choices that were added later use their own random
+    /// source, so that old seeds keep their meaning.
     pub(crate) fn draw(dice: &mut Dice, seed: u64, options: &Options) -> Plan {
         let mut later = Dice::new(!seed);
         let mut media = MediumPlan::dice(seed);
@@ -269,11 +268,11 @@ impl Plan {
             plan.ballast_bytes = 0;
             plan.make_room_for_transfers(seed);
             plan.draw_reservations(seed);
-            // Leases rely on clocks with about the right rate.
+            // Leases rely on clocks that run at about the right rate.
             plan.faults.retain(|fault| *fault != Fault::ClockJump);
         }
         plan.part_bytes = later.spread((64, 64 << 10)) as usize + plan.ballast_bytes / PARTS_OF_BALLAST;
-        // If a restart costs the store, a rolling restart rarely finishes among other faults.
+        // If a restart loses the store, a rolling restart rarely finishes amid other faults.
         let is_volatile = plan.medium.durability != Durability::Durable;
         if is_volatile && plan.faults.contains(&Fault::RollingRestart) && media.chance(500_000) {
             plan.faults = vec![Fault::RollingRestart];
@@ -320,7 +319,7 @@ impl Plan {
             slow_flush_us: (1_000, dice.spread((20_000, 4_000_000))),
             report_us: (0, dice.spread((1, 3_000))),
             crash_at_flush: {
-                // This number is unused. Drawing it keeps the meaning of old seeds.
+                // This number is unused, but drawing it preserves the meaning of old seeds.
                 dice.number();
                 seldom(dice)
             },

@@ -1,8 +1,8 @@
-//! A member with a damaged log. It is down for the cluster and asks the others for the lost entries
-//! until its log is whole.
+//! A member with a damaged log. As far as the cluster is concerned it is down, while it asks the others for the lost
+//! entries until its log is complete.
 //!
-//! Until then, the store counts as lost. So the simulator keeps a majority of other stores whole.
-//! The repaired store is compared with the model, as after each opening.
+//! Until then the store counts as lost, so the simulator keeps a majority of other stores intact. The repaired store is
+//! compared with the model, as it is every time it is opened.
 
 use rsm::storage::{MirrorWait, Repair, Verdict};
 use rsm::{Control, Identity, Message, Output, StoredState, View};
@@ -13,7 +13,7 @@ use super::ring::Guarding;
 use super::store::{End, Unusable};
 use super::world::{Event, World};
 
-/// A process that repairs its log, or waits for its mirror.
+/// A process that is repairing its log or waiting for its mirror.
 #[derive(Debug)]
 pub(crate) struct Repairing {
     repair: Repair,
@@ -50,7 +50,7 @@ impl World {
         self.schedule(0, Event::Mend(index, run));
     }
 
-    /// The timer of a process that repairs its log.
+    /// Handles the timer of a process that is repairing its log.
     pub(crate) fn on_mend(&mut self, index: usize, run: Run) -> Check {
         let repairing = self.members[index].repairing.as_mut().filter(|repairing| repairing.run == run);
         let Some(Repairing { repair, .. }) = repairing else { return Ok(()) };
@@ -68,7 +68,7 @@ impl World {
         self.carry_out_repair(index, out)
     }
 
-    /// Delivers a message to a process that repairs its log. Returns false if there is none.
+    /// Delivers a message to a process that is repairing its log. Returns false if there is no such process.
     pub(crate) fn tell_repair(&mut self, index: usize, from: Identity, message: &Message) -> Result<bool, Violation> {
         let Some(Repairing { repair, .. }) = &mut self.members[index].repairing else { return Ok(false) };
         let mut out = Output::default();
@@ -125,7 +125,7 @@ impl World {
         }
     }
 
-    /// The log is whole, and the member continues under the same incarnation.
+    /// The log is complete again, and the member continues under the same incarnation.
     fn end_repair(&mut self, index: usize) -> Check {
         let Some(Repairing { repair, .. }) = self.members[index].repairing.take() else { return Ok(()) };
         self.invariants.counters.hit("logs repaired by others");
@@ -135,7 +135,8 @@ impl World {
         let opening_lost_end = end.is_some() && end == store.end_before_silent_loss();
         match store.take_repaired(found) {
             Ok(reopened) => self.reopened(index, reopened)?,
-            // A repair fills the holes. It cannot find an end of the log that the opening mistook for a torn one.
+            // A repair fills holes, but cannot recover a log tail that was mistaken for a torn write when the store was
+            // opened.
             Err(Unusable::TakenForTorn) if opening_lost_end => return Err(Violation::unproven_tail(index)),
             Err(unusable) => {
                 let detail = format!("member {}: {unusable:?}", index + 1);
@@ -159,7 +160,7 @@ impl World {
         flushed.records.iter().try_for_each(|record| self.invariants.durable(holder, record))
     }
 
-    /// A process dies while it repairs its log. Its changes to the store are all or nothing.
+    /// A process dies while repairing its log. Its changes to the store are all or nothing.
     pub(crate) fn end_repairing(&mut self, index: usize, end: End) -> Check {
         self.invariants.counters.hit("crashes in the midst of a repair");
         let member = &mut self.members[index];

@@ -1,8 +1,8 @@
-//! How processes end, and what happens to their stores. A store is opened again, or it is lost and
-//! replaced by a new incarnation.
+//! How processes exit, and what happens to their stores. A store is either reopened, or lost and replaced by a new
+//! incarnation.
 //!
-//! A store is opened and checked as soon as its process has ended, although the next process starts
-//! later. The result is the same, because nothing else changes the medium in between.
+//! A store is opened and checked as soon as its process has exited, even though the next process starts later. The
+//! result is the same, because nothing else changes the medium in between.
 
 use rsm::{Identity, Input, MemberId};
 
@@ -16,17 +16,17 @@ use super::store::{End, Reading, Reopened, Store, Unusable};
 use super::store_losses;
 use super::world::{Event, World, draw_incarnation};
 
-/// Time in µs between checks whether the next member of a rolling restart may stop.
+/// Interval in µs between checks of whether the next member in a rolling restart may stop.
 const ROLL_EVERY_US: u64 = 50_000;
 
 impl World {
-    /// The process dies, possibly with its machine.
+    /// Crashes the process, and possibly its machine.
     pub(crate) fn crash(&mut self, index: usize) -> Check {
         let machine = self.media_dice.chance(self.plan.medium.machine_dies);
         self.end(index, if machine { End::Machine } else { End::Process })
     }
 
-    /// Ends the process. Does not cause losses that the cluster cannot tolerate.
+    /// Terminates the process, without causing losses that the cluster cannot tolerate.
     pub(crate) fn end(&mut self, index: usize, end: End) -> Check {
         if self.members[index].repairing.is_some() {
             return self.end_repairing(index, end);
@@ -69,7 +69,7 @@ impl World {
         Ok(())
     }
 
-    /// The process ends and loses its memory.
+    /// Terminates the process, which loses its memory.
     fn end_and_lose(&mut self, index: usize) -> Check {
         self.members[index].process = None;
         self.invariants.counters.hit("crashes");
@@ -150,21 +150,21 @@ impl World {
         records.iter().try_for_each(|record| self.invariants.durable(holder, record))
     }
 
-    /// The process dies and starts again some time later.
+    /// Crashes the process, and restarts it some time later.
     pub(crate) fn crash_and_return(&mut self, index: usize) -> Check {
         self.crash(index)?;
         self.start_later(index);
         Ok(())
     }
 
-    /// The machine dies and starts again some time later.
+    /// Crashes the machine, and restarts it some time later.
     pub(crate) fn lose_power(&mut self, index: usize) -> Check {
         self.end(index, End::Machine)?;
         self.start_later(index);
         Ok(())
     }
 
-    /// The medium failed. Unflushed data may or may not be there.
+    /// Handles a failed medium. Unflushed data may or may not have survived.
     pub(crate) fn medium_failed(&mut self, index: usize, error: &nvm_log::Error) -> Check {
         let disk = self.members[index].store.disk();
         if !disk.is_failing() && !disk.is_full() {
@@ -176,8 +176,8 @@ impl World {
         self.lose_power(index)
     }
 
-    /// Schedules a start. Machines that are not members stay off, unless their store knows a view. Such
-    /// a member may not have heard of its removal.
+    /// Schedules a start. Machines that are not members stay off unless their store knows a view, because such a member
+    /// may not have heard of its removal.
     pub(crate) fn start_later(&mut self, index: usize) {
         let wanted = match self.invariants.last_view() {
             None => index < self.plan.members,
@@ -203,13 +203,13 @@ impl World {
         !self.is_changing() && store_losses::may_lose(&self.members, &self.wiped, self.invariants.last_view(), index)
     }
 
-    /// The process dies, and its store is lost if the cluster promises to survive that.
+    /// Crashes the process, and destroys its store if the cluster is guaranteed to survive that.
     pub(crate) fn wipe(&mut self, index: usize) -> Check {
         if !self.may_lose(index) {
             return Ok(());
         }
         self.crash(index)?;
-        // The state after the crash may have changed what the cluster promises.
+        // The crash may have changed what the cluster is guaranteed to survive.
         if self.may_lose(index) {
             self.lose(index);
         }
@@ -217,7 +217,7 @@ impl World {
         Ok(())
     }
 
-    /// Replaces the store by an empty one with a new incarnation.
+    /// Replaces the store with an empty one under a new incarnation.
     pub(crate) fn lose(&mut self, index: usize) {
         self.invariants.counters.hit("incarnations lost");
         if let Some(wiped) = self.wiped.get_mut(index) {
@@ -243,7 +243,7 @@ impl World {
         member.pair = member.pair.is_some().then(|| Pair::new(&mut self.media_dice));
     }
 
-    /// A process with an empty store ends. Nothing is lost.
+    /// Terminates a process with an empty store, so nothing is lost.
     pub(crate) fn end_empty(&mut self, index: usize) {
         self.invariants.counters.hit("crashes");
         self.members[index].process = None;
@@ -251,8 +251,8 @@ impl World {
         self.count_and_tell(index);
     }
 
-    /// Damages the medium of a stopped member. The member then opens the store without a loss, asks the
-    /// others for lost entries, or refuses the store. After a refusal, the operator empties its directory.
+    /// Damages a stopped member's medium. The member then opens the store without loss, asks the others for lost
+    /// entries, or rejects the store. In the last case, the operator empties its directory.
     pub(crate) fn damage(&mut self, index: usize) -> Check {
         if self.plan.medium.durability != Durability::Durable || !self.may_lose(index) {
             return Ok(());
@@ -276,7 +276,7 @@ impl World {
         }
     }
 
-    /// Decides what happens to a member whose store is not whole.
+    /// Decides what happens to a member whose store is not intact.
     fn open_damaged(&mut self, index: usize, unusable: Unusable) -> Check {
         match unusable {
             Unusable::Damaged(ops) => {
@@ -298,7 +298,7 @@ impl World {
         }
     }
 
-    /// Restarts the next member of a rolling restart when the one before is back.
+    /// Restarts the next member in a rolling restart once the previous one is back.
     pub(crate) fn on_roll(&mut self, next: usize) -> Check {
         if !self.unsafe_now || next == self.members.len() {
             return Ok(());

@@ -1,10 +1,9 @@
-//! The mode `ring`: a member's log is in the memory of its host and of its mirror. A member that
-//! loses its memory restores it from the mirror under the same incarnation (S14).
+//! In `ring` mode, a member's log is kept in the memory of its own host and of its mirror. A member that loses its
+//! memory restores it from the mirror under the same incarnation (S14).
 //!
-//! A memory is lost only if the logs of a majority of the in-sync members remain, each in the
-//! member's own memory or in that of its mirror. So any two of three hosts may die at once. The
-//! control record and the name of the mirror's memory are written to stable storage at once and
-//! survive.
+//! A memory is only lost if the logs of a majority of the in-sync members remain, each in either the member's own
+//! memory or its mirror's. Any two of three hosts may therefore die at once. The control record and the name of the
+//! mirror's memory are written to stable storage immediately, and survive.
 
 use std::sync::Arc;
 
@@ -20,15 +19,15 @@ use super::member::{Core, Process};
 use super::store::{End, Store};
 use super::world::World;
 
-/// What a member has besides its store in the mode `ring`.
+/// A member's additional state in `ring` mode, besides its store.
 #[derive(Debug)]
 pub(crate) struct Pair {
     memory: MemoryId,
     /// The mirror's memory, as recorded on stable storage.
     guard: Option<Mirror>,
-    /// The member's own memory is lost, and not restored yet.
+    /// Whether the member's own memory is lost and has not been restored yet.
     is_lost: bool,
-    /// Time of the last loss of that memory.
+    /// When that memory was last lost.
     pub(crate) lost_at: Option<Micros>,
 }
 
@@ -42,7 +41,7 @@ impl Pair {
         self.is_lost
     }
 
-    /// Starts the member's part in the ring with a new process.
+    /// Starts the member's role in the ring for a new process.
     pub(crate) fn begin(&self, replica: &mut Core, timing: Timing, now: Micros) -> RingMember {
         let ring = RingMember::new(replica.identity(), self.memory, self.guard, replica.stored(), timing);
         replica.step(now, Input::Mirrored { upto: ring.first_bound() }, &mut Output::default());
@@ -129,8 +128,8 @@ impl World {
         left >= view.majority()
     }
 
-    /// The machine dies and loses its log. The control record survives, as it is after the first
-    /// `begun` pending records.
+    /// Crashes the machine, which loses its log. The control record survives, in its state after the first `begun`
+    /// pending records.
     pub(crate) fn end_and_lose_memory(&mut self, index: usize) -> Check {
         self.invariants.counters.hit("crashes");
         self.invariants.counters.hit("memories lost");
@@ -149,7 +148,7 @@ impl World {
         Ok(())
     }
 
-    /// A waiting member has got the copy of its mirror, and starts with it.
+    /// Starts a waiting member with the copy that it has received from its mirror.
     pub(crate) fn restore_memory(
         &mut self,
         index: usize,
@@ -166,8 +165,7 @@ impl World {
         self.start(index)
     }
 
-    /// Durable log of the member's mirror, if the mirror still has the memory that the member's
-    /// record names.
+    /// The durable log of the member's mirror, if the mirror still has the memory identified in the member's record.
     pub(crate) fn guards_log(&self, index: usize) -> Option<&Image> {
         let guard = self.members[index].pair.as_ref()?.guard?;
         let member = self.members.get(guard.member.0 as usize - 1)?;
@@ -175,7 +173,7 @@ impl World {
         is_there.then_some(&member.store.durable)
     }
 
-    /// The answer that the member gets from its mirror at this moment. A missing mirror counts as a refusal.
+    /// The answer that the member would get from its mirror right now. A missing mirror counts as a refusal.
     pub(crate) fn ask_guard(&self, index: usize) -> Guarding {
         let own = &self.members[index];
         let Some(guard) = own.pair.as_ref().and_then(|pair| pair.guard) else { return Guarding::Refuses };
@@ -187,7 +185,7 @@ impl World {
         if member.repairing.is_some() {
             return Guarding::Refuses;
         }
-        // A mirror answers only between two steps, when all its records are durable.
+        // A mirror only answers between steps, when all its records are durable.
         let idle = member.process.as_ref().filter(|_| member.store.is_durable(member.store.last_token()));
         let Some(process) = idle.filter(|process| process.paused_until <= self.now) else { return Guarding::Silent };
         match process
@@ -203,7 +201,7 @@ impl World {
         }
     }
 
-    /// Creates a new memory for the same incarnation with this content.
+    /// Creates a new memory with these contents for the same incarnation.
     fn fill_store(
         &mut self,
         index: usize,
@@ -237,7 +235,7 @@ impl World {
 /// A mirror's answer to a member that lost its memory.
 pub(crate) enum Guarding {
     Has(View, Option<Arc<SnapshotImage>>, Vec<Arc<Entry>>),
-    /// The mirror has lost the named memory, or its view does not list the member.
+    /// The mirror has lost the requested memory, or its view does not list the member.
     Refuses,
     /// No answer.
     Silent,

@@ -11,7 +11,7 @@ use super::world::{Event, World};
 const CLIENTS: usize = 3;
 /// Time in µs in which the members commit entries, note their flushes and complete their ring.
 const STEP_US: u64 = 1_000_000;
-/// Time in µs for which the member with all entries is away.
+/// How long the member that has all entries stays down, in µs.
 const AWAY_US: u64 = 7_000_000;
 
 /// A fixed sequence of faults.
@@ -52,7 +52,7 @@ impl World {
         }
     }
 
-    /// Both backups of a cluster of three lose their process or their host, and start without the primary.
+    /// Both backups in a three-member cluster lose their process or their host, and start without the primary.
     fn restart_backups(&mut self, scenario: Scenario) -> Check {
         self.pass(STEP_US)?;
         let primary = self.serving().ok_or_else(|| Violation::new("a quiet cluster serves", self.describe()))?;

@@ -1,5 +1,5 @@
-//! Media that are damaged under a running process. The scrub finds the damage, and the process
-//! stores the data again from memory.
+//! Media that are damaged while a process is running. The scrub finds the damage, and the process rewrites the data
+//! from memory.
 //!
 //! The store counts as lost until a complete scrub has found nothing, because the process may die
 //! before the repair.
@@ -17,7 +17,7 @@ use super::world::{Event, World};
 const ROUND_US: (u64, u64) = (1_000, 400_000);
 
 impl World {
-    /// Damages the medium of a running member in one or two places.
+    /// Damages a running member's medium in one or two places.
     pub(crate) fn rot(&mut self, index: usize) {
         let Some(run) = self.members[index].process.as_ref().map(|process| process.run) else { return };
         // The format tolerates one or two damaged places at a time.
@@ -35,7 +35,7 @@ impl World {
         self.schedule(wait, Event::Scrub(index, run));
     }
 
-    /// A scrub is complete.
+    /// Handles the completion of a scrub.
     pub(crate) fn on_scrub(&mut self, index: usize, run: Run) -> Check {
         if !self.is_running(index, run) {
             return Ok(());

@@ -1,5 +1,5 @@
-//! Carries out a core's output in the order of its contract: persist, send, answer. Checks the
-//! invariants on the way.
+//! Carries out a core's output in the order that its contract requires (persist, send, answer), checking the invariants
+//! along the way.
 
 use rsm::{Input, Message, Output, RecordNumber};
 
@@ -12,13 +12,13 @@ use super::store::Flushed;
 use super::trace::{brief, brief_record};
 use super::world::{Event, World};
 
-/// Largest number of inputs in one group of steps.
+/// Maximum number of inputs in one group of steps.
 const GROUP_MAX_INPUTS: usize = 256;
 /// One in this many groups compares the core's view of its store with the store.
 const COMPARE_ONE_IN: u64 = 32;
 
 impl World {
-    /// The core takes in its waiting inputs, and its output is carried out.
+    /// Feeds the core its pending inputs, and carries out its output.
     pub(crate) fn on_wake(&mut self, index: usize, run: Run) -> Check {
         let group = GROUP_MAX_INPUTS;
         let Member { process, pair, store, .. } = &mut self.members[index];
@@ -111,8 +111,8 @@ impl World {
         self.invariants.in_order(identity, disorder)?;
         fresh.into_iter().try_for_each(|executed| self.invariants.executed(identity, executed))?;
         self.invariants.parted(identity, process.replica.machine_mut().take_parted())?;
-        // A member says nothing in a view that does not list it. Messages of views that it entered
-        // and left within this group of inputs may still leave with the same output.
+        // A member sends nothing in a view that does not list it. However, the same output may still contain messages
+        // from views that it entered and left within this group of inputs.
         let mut entered = entered_before;
         for record in out.persist.drain(..) {
             self.invariants.record(&member.store.asked, &record)?;
@@ -152,7 +152,7 @@ impl World {
             .map_err(|line| Violation::new("the core knows the content of its store", format!("member {name}: {line}")))
     }
 
-    /// A core that has just started has a state of the common history.
+    /// A core that has just started must be in a state from the common history.
     pub(crate) fn check_start(&mut self, index: usize) -> Check {
         let member = &mut self.members[index];
         let identity = member.store.identity;
@@ -246,8 +246,7 @@ impl World {
         Ok(())
     }
 
-    /// Starts a flush if records wait. All records that wait at this moment become durable together
-    /// (group commit).
+    /// Starts a flush if any records are pending. All currently pending records become durable together (group commit).
     fn flush(&mut self, index: usize) {
         let member = &mut self.members[index];
         let token = member.store.last_token();

@@ -1,29 +1,29 @@
 //! Short, repeated pauses of members, as on a busy host or under a CPU limit.
 //!
-//! Some seeds have such pauses in addition to their other faults, and check the usual invariants. In the
-//! scenario `short-pauses` they are the only fault. The members must then stop changing views, and no client
-//! may lose its lease.
+//! Some seeds add such pauses to their other faults, and check the usual invariants. In the `short-pauses` scenario
+//! they are the only fault, and then the members must stop changing views and no client may lose its lease.
 
 use super::dice::Dice;
 use super::invariants::{Check, Violation};
 use super::plan::Plan;
 use super::world::{Event, World};
 
-/// Range of a run's longest pause in µs. It lies between the election timeout of a quiet cluster and the highest one.
+/// Range of a run's longest pause, in µs. It lies between a quiet cluster's election timeout and the maximum one.
 const LONGEST_US: (u64, u64) = (400_000, 1_600_000);
-/// First seed that adds pauses to its other faults. The recorded seeds of the tests are lower.
+/// The first seed that adds pauses to its other faults. The tests' recorded seeds are all lower.
 const FIRST_SEED: u64 = 2_000;
 /// One in this many seeds adds pauses to its other faults.
 const ONE_SEED_IN: u64 = 11;
-/// Periods in which the members may still change views. A member may learn of the pauses only from its own,
-/// so each of five members may be deposed twice. A period is a pause and the gap after it.
+/// Number of periods during which the members may still change views, where a period is a pause plus the following gap.
+/// A member may only learn about the pauses by being paused itself, so each of five members may be deposed twice.
 const LEARNING_PERIODS: u64 = 13;
-/// Time in µs for which the pauses continue after that. It is three leases, and at least 14 periods.
+/// How long the pauses continue after that, in µs. This is three leases, and at least 14 periods.
 const SETTLED_US: u64 = 45_000_000;
-/// Most new views in that time. Pauses of different members can add up to a silence that no member has seen yet.
+/// Maximum number of new views during that time. Pauses of different members can add up to a longer silence than any
+/// member has seen before.
 const SETTLED_VIEWS_MAX: u64 = 3;
 
-/// The pauses of a run.
+/// A run's pauses.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ShortPauses {
     pattern: Pattern,
@@ -41,20 +41,20 @@ enum Pattern {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Victims {
     All,
-    /// The member that serves when a pause begins.
+    /// Whichever member is the active primary when a pause begins.
     Primary,
     Member(usize),
 }
 
 impl ShortPauses {
-    /// Any three consecutive seeds have all patterns.
+    /// Any three consecutive seeds cover all patterns.
     fn draw(seed: u64) -> ShortPauses {
         let patterns = [Pattern::AllTogether, Pattern::OnlyPrimary, Pattern::EachIndependently];
         let longest_us = Dice::new(seed.rotate_left(13)).spread(LONGEST_US);
         ShortPauses { pattern: patterns[seed as usize % patterns.len()], longest_us }
     }
 
-    /// The pauses are so similar that the election timeout after the shortest one covers the longest one.
+    /// The pauses are similar enough that the election timeout after the shortest one covers the longest one.
     fn pause_us(self) -> (u64, u64) {
         (self.longest_us / 10 * 9, self.longest_us)
     }
@@ -77,13 +77,13 @@ impl Plan {
         }
     }
 
-    /// Turns the plan of a quiet cluster into that of the scenario.
+    /// Adapts a quiet cluster's plan for the scenario.
     pub(crate) fn prepare_pause_scenario(&mut self, seed: u64) {
         self.short_pauses = Some(ShortPauses::draw(seed));
         self.members = if seed.is_multiple_of(4) { 5 } else { 3 };
-        // Clients hold a lock most of the time, and over several pauses.
+        // Clients hold a lock most of the time, and across several pauses.
         self.locks.hold_us = (1_000_000, 5_000_000);
-        // Runs with grace periods end leases on purpose.
+        // Runs with grace periods let leases expire on purpose.
         self.locks.has_graces = false;
     }
 }
@@ -120,7 +120,7 @@ impl World {
         };
         for index in indexes {
             let Some(process) = &mut self.members[index].process else { continue };
-            // Another fault may have stopped the process for longer.
+            // Another fault may have paused the process for longer.
             process.paused_until = process.paused_until.max(self.now + pause_us);
             self.invariants.counters.hit("short pauses");
             self.trace.note(self.now, [60, index as u64, pause_us], || {
@@ -140,7 +140,7 @@ impl World {
         let late_views = counters.get("view changes") - early_views;
         counters.add("late views during short pauses", late_views);
         let detail = format!("{early_views} views and then {late_views} more, with {pauses:?}");
-        // No operator takes locks in this scenario, so a guard ends early only with its lease.
+        // No operator forces a release in this scenario, so a guard can only end early if its lease expires.
         for loss in ["leases suspended", "sessions lost"] {
             let count = counters.get(loss);
             if count > 0 {

@@ -1,6 +1,6 @@
-//! Reads of the entries that a member has skipped at its start.
+//! Reads of the entries that a member skipped at startup.
 //!
-//! A real member reads them on a helper thread. So here the store can release, overwrite or lose them between the
+//! A real member reads them on a helper thread, so here the store can release, overwrite or lose them between the
 //! request and the read, and between the read and its report.
 
 use nvm_log::SkippedFrames;
@@ -10,11 +10,11 @@ use rsm::storage::read_skipped;
 use super::invariants::{Check, Run};
 use super::world::{Event, World};
 
-/// Delay of the read, and again of its report, in µs.
+/// Delay before the read, and again before its report, in µs.
 const DELAY_US: (u64, u64) = (100, 200_000);
 
 impl World {
-    /// The core needs its skipped entries. Only its first request has an effect.
+    /// Handles the core's request for its skipped entries. Only the first request has any effect.
     pub(crate) fn begin_skipped_read(&mut self, index: usize, run: Run, is_for_repair: bool) {
         let Some(skipped) = self.members[index].store.take_skipped() else { return };
         self.invariants.counters.add("skipped entries read for a repair", u64::from(is_for_repair));

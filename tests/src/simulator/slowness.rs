@@ -1,4 +1,4 @@
-//! Runs in which all disks or links are slow, and the check of liveness for them.
+//! Runs in which all disks or links are slow, and their liveness check.
 //!
 //! The slowness begins with the other faults and outlasts them. The cluster must then serve within
 //! a bounded number of flushes and round trips, and replace a primary that dies.
@@ -8,21 +8,20 @@ use super::invariants::{Check, Violation};
 use super::plan::{Plan, Workload};
 use super::world::World;
 
-/// Share of the runs without locks that are slow, per million. Leases of the lock workload are too
-/// short for such runs.
+/// The share of runs without locks that are slow, per million. The lock workload's leases are too short for slow runs.
 const SLOW_RUNS: u64 = 250_000;
-/// Range of the longest flush, and of the longest delay of a message, in µs.
+/// Ranges for the longest flush and the longest message delay, in µs.
 const FLUSH_US: (u64, u64) = (100_000, 2_000_000);
 const DELAY_US: (u64, u64) = (50_000, 1_000_000);
-/// Steps for which the faults last in addition. A step is a flush and a round trip.
+/// Number of extra steps for which the faults last, where a step is a flush plus a round trip.
 const UNSAFE_STEPS: u64 = 15;
-/// Most steps after the faults until all members are in sync. Each new store needs two views.
+/// Maximum number of steps after the faults until all members are in sync. Each new store needs two views.
 const RECOVERY_STEPS: u64 = 100;
-/// Most steps until a dead primary is replaced, and until the next one has committed some commands.
+/// Maximum number of steps until a dead primary is replaced, and until its successor has committed some commands.
 const FAIL_OVER_STEPS: u64 = 15;
-/// Time in µs that is added to each step, for the shortest timeouts and the pauses of clients.
+/// Time in µs added to each step, to allow for the shortest timeouts and the clients' pauses.
 const STEP_SLACK_US: u64 = 400_000;
-/// Commits that prove that a primary works.
+/// Number of commits that prove that a primary is working.
 const PROOF_OPS: u64 = 3;
 
 /// Duration of each flush and additional delay of each message between members, in µs.
@@ -72,16 +71,16 @@ impl World {
         self.network.slow_us = slowness.map(|slowness| slowness.delay_us);
     }
 
-    /// Time that a client waits in addition between two commands, in µs.
+    /// Extra time that a client waits between commands, in µs.
     ///
-    /// A member catches up only if the log holds the commits of a few round trips. Each commit needs a
-    /// round trip, except that of a sole voter, so its clients wait for one.
+    /// A member can only catch up if the log holds a few round trips' worth of commits. Every commit takes a round trip
+    /// unless there is a sole voter, so in that case the clients wait for one instead.
     pub(crate) fn pacing_us(&self) -> u64 {
         let is_alone = self.invariants.last_view().is_some_and(|view| view.majority() == 1);
         self.slowness.filter(|_| is_alone).map_or(0, |slowness| 2 * slowness.delay_us.1)
     }
 
-    /// The other faults have ended. Checks that the slow cluster serves, and ends the slowness.
+    /// Once the other faults have ended, checks that the slow cluster is available, and then ends the slowness.
     pub(crate) fn serve_while_slow(&mut self) -> Check {
         let Some(slowness) = self.slowness else { return Ok(()) };
         self.start_whole();
@@ -105,7 +104,7 @@ impl World {
         })
     }
 
-    /// Ends the primary's process if the cluster tolerates that. Returns the number of its view.
+    /// Terminates the primary's process if the cluster tolerates that, and returns its view number.
     fn end_primary(&mut self) -> Result<Option<u64>, Violation> {
         let view = self.invariants.last_view().filter(|view| view.tolerated_failures() > 0).map(|view| view.number);
         let (Some(view), Some(primary)) = (view, self.serving()) else { return Ok(None) };

@@ -1,9 +1,7 @@
-//! A member's store: the real log on a simulated medium, written by the real code of the log
-//! writer, with a model beside it.
+//! A member's store: the real log on a simulated medium, written by the real log writer, with a model alongside it.
 //!
-//! The real code opens whatever a crash or damage leaves. The result must contain everything that
-//! was reported as durable, and possibly a prefix of what was under way. A damaged store may be
-//! refused instead.
+//! The real code opens whatever a crash or damage leaves behind. The result must contain everything that was reported
+//! as durable, and may also contain a prefix of what was in flight. A damaged store may be rejected instead.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
@@ -24,56 +22,55 @@ use super::mutation::{Bug, Mutation};
 use super::note_file::NoteFile;
 use super::survival::Survival;
 
-/// Writes and flushes that a log writer may still complete after the last whole group.
+/// Number of writes and flushes that a log writer may still complete after the last full group.
 const BEGUN_MAX_OPERATIONS: u64 = 8;
 /// Approximate number of writes and flushes when a store is opened.
 const RECOVERY_OPERATIONS: u64 = 9;
-/// Smallest sector in bytes. A medium with smaller units is memory.
+/// Minimum sector size in bytes. A medium with smaller units is memory.
 const SECTOR_BYTES: usize = 512;
-/// Largest number of bytes that an interrupted write may complete.
+/// Maximum number of bytes that an interrupted write may complete.
 const CUT_MAX_BYTES: u64 = 1024;
-/// On memory, a flush mark is written after this many flushes. On other media, it is written after
-/// each.
+/// In memory, a flush mark is written after this many flushes. On other media, it is written after every flush.
 const MEMORY_LINE_FLUSHES: usize = 16;
-/// Largest number of interruptions of one opening.
+/// Maximum number of times that opening a store is interrupted.
 const INTERRUPTIONS_MAX: usize = 3;
 
-/// How a process ends.
+/// How a process terminates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum End {
     /// A clean stop: everything that was requested is written, and the store is closed.
     Clean,
-    /// The process dies. The machine continues and keeps everything that was stored.
+    /// The process dies, but the machine stays up and keeps everything that was stored.
     Process,
-    /// The machine dies, or its medium fails. Any part of the unflushed data survives.
+    /// The machine dies, or its medium fails. An arbitrary part of the unflushed data survives.
     Machine,
 }
 
 /// What the next process finds.
 #[derive(Debug)]
 pub(crate) struct Reopened {
-    /// Records that were under way and became durable.
+    /// Records that were in flight and became durable.
     pub(crate) records: Vec<Record>,
     /// Number of lost records.
     pub(crate) lost: usize,
     /// Released entries that are still present.
     pub(crate) released: Vec<Arc<Entry>>,
     pub(crate) outcome: Outcome,
-    /// The newest snapshot was damaged, and the one before was used.
+    /// The newest snapshot was damaged, so the previous one was used.
     pub(crate) fell_back: bool,
     pub(crate) reading: Reading,
-    /// Number of interrupted openings before this one.
+    /// Number of interrupted attempts to open the store before this one.
     pub(crate) interruptions: u64,
 }
 
-/// How much of the log an opening has read.
+/// How much of the log was read when the store was opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reading {
     Everything,
     /// Everything, because the log is more than half full.
     FullLog,
     FromIndex,
-    /// From the index on, so it has not noticed damage to earlier entries.
+    /// Only from the index onwards, so damage to earlier entries went unnoticed.
     PastDamage,
 }
 
@@ -81,7 +78,7 @@ pub(crate) enum Reading {
 #[derive(Debug, Default)]
 pub(crate) struct Flushed {
     pub(crate) records: Vec<Record>,
-    /// Snapshots that were given up because the disk was full.
+    /// Snapshots that were abandoned because the disk was full.
     pub(crate) no_room: Vec<Viewstamp>,
 }
 
@@ -92,10 +89,10 @@ pub(crate) enum Unusable {
     Refused(String),
     /// Its log lost these ops. Other members must provide them.
     Damaged(String),
-    /// Damage to the last flush before a power loss was mistaken for a torn end of the log. This can
-    /// happen only if the flush mark is written late or is damaged too, and the flush is not noted.
+    /// Damage to the last flush before a power loss was mistaken for a torn log tail. This can only happen if the flush
+    /// mark is written late or is also damaged, and the flush is not noted.
     TakenForTorn,
-    /// The content is not what it must be.
+    /// The contents are not what they should be.
     Wrong(String),
 }
 
@@ -103,23 +100,22 @@ pub(crate) enum Unusable {
 #[derive(Debug)]
 pub(crate) struct Store {
     pub(crate) identity: Identity,
-    /// Content that a crash cannot remove.
+    /// The contents that no crash can remove.
     pub(crate) durable: Image,
-    /// Content that the core expects: `durable` with all pending records.
+    /// The contents that the core expects: `durable` plus all pending records.
     pub(crate) asked: Image,
     pub(crate) note: NoteFile,
     /// `durable` without the last flushes, which may not be covered by a flush mark yet.
     before_last_flushes: Image,
     last_flushes: VecDeque<Vec<Record>>,
-    /// Largest number of such flushes.
+    /// Maximum number of such flushes.
     flushes_per_line: usize,
-    /// Parts of an unfinished snapshot exist.
+    /// Whether parts of an unfinished snapshot exist.
     is_in_snapshot: bool,
     pending: VecDeque<(RecordNumber, Record)>,
     last_token: RecordNumber,
     durable_token: RecordNumber,
-    /// Last record that the log writer reported as durable. It may have done so before a flush was
-    /// over.
+    /// The last record that the log writer reported as durable, which it may have done before a flush had finished.
     reported_token: RecordNumber,
     /// Records of snapshots that did not fit on the disk.
     refused: Vec<RecordNumber>,
@@ -127,24 +123,24 @@ pub(crate) struct Store {
     given_up: Option<Viewstamp>,
     disk: SimDisk,
     options: nvm_log::Options,
-    /// The open store. `None` between the end of a process and the next opening.
+    /// The open store. `None` from when a process exits until the store is reopened.
     writer: Option<RecordWriter<nvm_log::Store<Sim>>>,
-    /// What the opening found, for the next process.
+    /// What was found when the store was opened, for the next process.
     found: Option<StoredState>,
-    /// What the opening has skipped, until the process asks for it.
+    /// What was skipped when the store was opened, until the process asks for it.
     skipped: Option<SkippedFrames>,
     /// The open store with a damaged log, and what is left of the log.
     broken: Option<(nvm_log::Store<Sim>, Damaged)>,
     boots: u64,
-    /// The machine died since the last opening.
+    /// Whether the machine has died since the store was last opened.
     lost_power: bool,
-    /// The medium was damaged since it was formatted.
+    /// Whether the medium has been damaged since it was formatted.
     is_damaged: bool,
-    /// The medium was damaged under the running process, and the damage is not completely repaired.
+    /// Whether the medium was damaged while the process was running, and has not been fully repaired.
     is_rotten: bool,
-    /// The damage may have hit a flush mark and the frames that it covers.
+    /// Whether the damage may have hit a flush mark and the frames that it covers.
     is_flush_mark_lost: bool,
-    /// The snapshot that is being written may be damaged.
+    /// Whether the snapshot being written may be damaged.
     is_part_rotten: bool,
     mutation: Mutation,
 }
@@ -203,12 +199,12 @@ impl Store {
         }
     }
 
-    /// Content for a starting process. Returns it once.
+    /// Takes the contents for a starting process. Only the first call returns them.
     pub(crate) fn take_found(&mut self) -> Option<StoredState> {
         self.found.take()
     }
 
-    /// What the process has skipped at its start. Returns it once.
+    /// Takes what the process skipped at startup. Only the first call returns it.
     pub(crate) fn take_skipped(&mut self) -> Option<SkippedFrames> {
         self.skipped.take()
     }
@@ -237,7 +233,7 @@ impl Store {
         self.last_token
     }
 
-    /// The control record if the first `begun` pending records were stored.
+    /// The control record as it would be if the first `begun` pending records were stored.
     pub(crate) fn control_after(&self, begun: usize) -> Control {
         let mut controls = self.pending.iter().take(begun).filter_map(|(_, record)| match record {
             Record::Control(control) | Record::Install { control, .. } => Some(control),
@@ -254,7 +250,7 @@ impl Store {
     /// Makes everything up to this record durable.
     ///
     /// # Errors
-    /// The medium failed, and the process must end.
+    /// Fails if the medium fails, in which case the process must exit.
     pub(crate) fn flush(&mut self, token: RecordNumber) -> Result<Flushed, nvm_log::Error> {
         let count = self.pending.iter().take_while(|(first, _)| *first <= token).count();
         let (written, no_room) = self.write(0, count);
@@ -301,7 +297,7 @@ impl Store {
         (written, no_room)
     }
 
-    /// Removes the records of snapshots that did not fit on the disk, from the refused part on.
+    /// Removes the records of snapshots that did not fit on the disk, starting from the rejected part.
     fn without_given_up(&mut self, records: Vec<(RecordNumber, Record)>) -> Vec<Record> {
         let refused = std::mem::take(&mut self.refused);
         let counts = |(token, record): &(RecordNumber, Record)| {
@@ -326,8 +322,8 @@ impl Store {
         records.into_iter().filter(counts).map(|(_, record)| record).collect()
     }
 
-    /// The process ends. The log writer had completed `begun` pending records and was working on
-    /// the next ones. Returns whether some of the unflushed data survived and some did not.
+    /// Terminates the process at a point where the log writer has completed `begun` pending records and is working on
+    /// the next ones. Returns whether only part of the unflushed data survived.
     pub(crate) fn end(&mut self, end: End, begun: usize, dice: &mut Dice) -> bool {
         let waiting = self.pending.len();
         let begun = if end == End::Clean { waiting } else { begun };
@@ -348,13 +344,13 @@ impl Store {
         end == End::Machine && self.lose_power(dice)
     }
 
-    /// After a few operations, possibly within a write, nothing more reaches the medium.
+    /// After a few more operations, possibly in the middle of a write, nothing else reaches the medium.
     fn stop_within(&self, operations: u64, dice: &mut Dice) {
         let kept_bytes = if dice.chance(500_000) { dice.below(CUT_MAX_BYTES) as usize } else { 0 };
         self.disk.fail_after(dice.below(operations) as usize, ErrorKind::Other, kept_bytes);
     }
 
-    /// The machine dies. Returns whether some of the unflushed data survived and some did not.
+    /// Crashes the machine. Returns whether only part of the unflushed data survived.
     pub(crate) fn lose_power(&mut self, dice: &mut Dice) -> bool {
         self.lost_power = true;
         self.boots += 1;
@@ -371,7 +367,7 @@ impl Store {
         kept > 0 && kept < pieces
     }
 
-    /// Damages the medium. The store must be opened again afterwards.
+    /// Damages the medium. The store must be reopened afterwards.
     pub(crate) fn damage(&mut self, change: impl FnOnce(&SimDisk)) {
         self.writer = None;
         self.found = None;
@@ -380,7 +376,7 @@ impl Store {
         change(&self.disk);
     }
 
-    /// Restores the medium from before the damage. The store must be opened again afterwards.
+    /// Restores the medium to its state before the damage. The store must be reopened afterwards.
     pub(crate) fn undo_damage(&mut self, before: SimDisk, was_damaged: bool) {
         self.writer = None;
         self.found = None;
@@ -394,8 +390,8 @@ impl Store {
         self.is_damaged
     }
 
-    /// Entries that the log lost. `None` if entries cannot repair it: its end is lost, both
-    /// snapshots are unusable, or there is no room to store again what follows the damage.
+    /// The entries that the log has lost, or `None` if entries cannot repair it because its tail is lost, both
+    /// snapshots are unusable, or there is no room to rewrite what follows the damage.
     pub(crate) fn lost_entries(&self) -> Option<Vec<Viewstamp>> {
         let Some(Damaged { recovered, .. }) = self.damaged() else { return Some(Vec::new()) };
         let covered = recovered.snapshot.as_ref().map_or(0, |image| image.viewstamp.op);
@@ -407,8 +403,8 @@ impl Store {
         (goes_on && self.has_room_from(*first)).then_some(lost)
     }
 
-    /// Whether the damaged log has room to store its entries from this one on again. Tried on a
-    /// copy of the medium.
+    /// Whether the damaged log has room to rewrite its entries from this one onwards. This is tried on a copy of the
+    /// medium.
     fn has_room_from(&self, first: Viewstamp) -> bool {
         let entries: Vec<_> =
             self.durable.entries.iter().filter(|entry| entry.viewstamp.op >= first.op).cloned().collect();
@@ -416,7 +412,7 @@ impl Store {
         opened.is_ok_and(|(mut store, _)| RecordStore::repair(&mut store, &entries).is_ok_and(|is_done| is_done))
     }
 
-    /// Whether the log has this entry undamaged.
+    /// Whether the log contains this entry intact.
     pub(crate) fn has_whole(&self, viewstamp: Viewstamp) -> bool {
         match self.damaged() {
             Some(Damaged { recovered, .. }) => recovered.entries.iter().any(|entry| entry.viewstamp == viewstamp),
@@ -424,14 +420,15 @@ impl Store {
         }
     }
 
-    /// The last entry of a damaged log, if the opening has dropped the durable ones after it without a report.
+    /// The last entry of a damaged log, if the durable entries after it were silently dropped when the store was
+    /// opened.
     pub(crate) fn end_before_silent_loss(&self) -> Option<Viewstamp> {
         let damaged = self.damaged()?;
         let end = damaged.recovered.entries.last()?.viewstamp;
         (damaged.last_lost < end.op && end != self.durable.last()).then_some(end)
     }
 
-    /// Damages the medium under the running process.
+    /// Damages the medium while the process is running.
     pub(crate) fn rot(&mut self, change: impl FnOnce(&SimDisk) -> Places) -> Places {
         let places = change(&self.disk);
         self.is_damaged = true;
@@ -446,10 +443,10 @@ impl Store {
         self.is_rotten
     }
 
-    /// Runs a complete scrub. Damage to a snapshot that is being written shows only later.
+    /// Runs a complete scrub. Damage to a snapshot that is still being written only shows up later.
     ///
     /// # Errors
-    /// The medium failed, and the process must end.
+    /// Fails if the medium fails, in which case the process must exit.
     pub(crate) fn scrub(&mut self) -> Result<Vec<nvm_log::Finding>, nvm_log::Error> {
         let writer = self.writer.as_mut().expect("a process has its store open");
         let mut findings = writer.scrub(u64::MAX)?; // the log
@@ -498,13 +495,13 @@ impl Store {
         self.take(store, found, outcome, interruptions)
     }
 
-    /// What is left of the entries that the last opening has skipped.
+    /// What is left of the entries that were skipped when the store was last opened.
     fn skipped_entries(&self) -> Vec<Entry> {
         self.skipped.as_ref().map_or_else(Vec::new, |skipped| read_skipped(skipped, &self.disk.media().store))
     }
 
-    /// Accepts the store for the next process if it contains what it must. That includes the skipped entries, although
-    /// the process does not get them yet.
+    /// Accepts the store for the next process if it contains everything it should. That includes the skipped entries,
+    /// although the process does not receive them yet.
     fn take(
         &mut self,
         store: nvm_log::Store<Sim>,
@@ -537,11 +534,11 @@ impl Store {
         self.broken.as_ref().map(|(_, damaged)| damaged)
     }
 
-    /// Stores the last entries of the damaged log again, possibly with an interruption. Returns
-    /// false if there is no room for them.
+    /// Rewrites the last entries of the damaged log, possibly with an interruption. Returns false if there is no room
+    /// for them.
     ///
     /// # Errors
-    /// The medium failed, and the process must end.
+    /// Fails if the medium fails, in which case the process must exit.
     pub(crate) fn repair(
         &mut self,
         entries: &[Arc<Entry>],
@@ -557,10 +554,10 @@ impl Store {
         repaired
     }
 
-    /// The log is whole again.
+    /// Accepts the log once it is complete again.
     ///
     /// # Errors
-    /// Its content differs from what it was.
+    /// Fails if its contents differ from what they were.
     pub(crate) fn take_repaired(&mut self, found: StoredState) -> Result<Reopened, Unusable> {
         let (store, _) = self.broken.take().expect("its log was damaged");
         self.take(store, found, Outcome::Clean, 0)
@@ -610,7 +607,7 @@ impl Store {
         })
     }
 
-    /// Forgets what only the process knew. Opening the store has made its content durable.
+    /// Forgets what only the process knew. Opening the store has made its contents durable.
     fn forget_process(&mut self, durable: Image) {
         self.pending.clear();
         self.last_flushes.clear();
@@ -631,7 +628,7 @@ impl Store {
     /// Compares the core's view of its store with what it asked the store to hold.
     ///
     /// # Errors
-    /// They differ.
+    /// Fails if they differ.
     pub(crate) fn compare(&self, control: &Control, log: &[Viewstamp]) -> Result<(), String> {
         if !same_promises(control, &self.asked.control) {
             return Err(format!("control in memory {control:?}, in the store {:?}", self.asked.control));
@@ -668,8 +665,8 @@ fn latest_match<'a>(
     matched
 }
 
-/// Compares control records except for the highest known round. That round is stored only
-/// occasionally, because it only saves time.
+/// Compares control records, ignoring the highest known round. That round is merely an optimization, so it is only
+/// stored occasionally.
 fn same_promises(one: &Control, other: &Control) -> bool {
     let without_round = |control: &Control| {
         let mut control = control.clone();
@@ -771,7 +768,7 @@ mod tests {
         store.reopen(0, &mut dice).expect("it is whole");
         store.ask(Record::Append(entry(1, 5, newer.last()))).expect("it fits");
         store.flush(1).expect("written");
-        // Restores old content with valid checksums.
+        // Restore old contents with valid checksums.
         store.damage(|disk| {
             for (which, old) in image.into_iter().enumerate() {
                 disk.damage(which, 0..old.len(), |bytes| bytes.copy_from_slice(&old));

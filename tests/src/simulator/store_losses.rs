@@ -1,5 +1,5 @@
-//! Which stores the simulator may destroy. The cluster keeps its promise while at most f of n slots
-//! are lost at once. A simulator that destroys more would only find what was never promised.
+//! Which stores the simulator may destroy. The cluster's guarantees hold as long as at most f of n slots are lost at
+//! once, so destroying more would only reveal behaviour that was never guaranteed.
 
 use rsm::{Identity, View};
 
@@ -11,7 +11,7 @@ pub(crate) fn tolerated(members: usize) -> usize {
     members - (members / 2 + 1)
 }
 
-/// Whether the member's present store counts in the last view and holds what it promised.
+/// Whether the member's current store counts in the last view and still holds everything that it should.
 pub(crate) fn is_whole(member: &Member, last: Option<&View>) -> bool {
     let identity = member.store.identity;
     let store = &member.store;
@@ -27,20 +27,19 @@ pub(crate) fn may_lose(members: &[Member], wiped: &[bool], last: Option<&View>, 
     let others = || members.iter().enumerate().filter(|(index, _)| *index != victim);
     let Some(view) = last else {
         let lost_before = (0..wiped.len()).filter(|index| *index != victim && wiped[*index]).count();
-        // For a while, only the store of the member that bootstraps the cluster knows the first
-        // view. Losing it would create a second cluster.
+        // For a while, only the bootstrapping member's store knows the first view, so losing it would create a second
+        // cluster.
         return victim != 0 && lost_before < tolerated(wiped.len());
     };
     let voter = |index: usize| view.voters().any(|slot| slot.member.0 == index as u64 + 1);
-    // A member that is not in sync may know the view, but an empty store does not believe a member
-    // that the view does not list.
+    // A member that is not in sync may know the view, but an empty store does not trust a member that the view does not
+    // list.
     let known = others().any(|(_, member)| is_whole(member, last) && member.store.durable.view() > 0);
     let lost = others().filter(|(index, member)| voter(*index) && !is_whole(member, last)).count();
     if voter(victim) {
         return known && lost < view.tolerated_failures();
     }
-    // A learner may be promoted at this moment. It would then be one of the lost members in a
-    // larger cluster.
+    // A learner could be promoted at this very moment, and would then be one of the lost members in a larger cluster.
     let counted = view.voters().count() + 1;
     if view.slot(rsm::MemberId(victim as u64 + 1)).is_some() {
         return known && lost < tolerated(counted);

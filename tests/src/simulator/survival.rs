@@ -1,8 +1,8 @@
-//! Decides what a power loss leaves of the unflushed data. Each piece (a word, a line, a sector)
-//! survives or is lost separately.
+//! Decides how much of the unflushed data survives a power loss. Each piece (a word, a cache line or a sector) survives
+//! or is lost independently.
 //!
-//! With equal odds for each piece, whole frames rarely survive and single words are rarely lost. So
-//! the share of survivors is drawn first, and the extreme cases have their own variants.
+//! With even odds for each piece, whole frames would rarely survive and single words would rarely be lost. The share of
+//! survivors is therefore drawn first, and the extreme cases have their own variants.
 
 use super::dice::{Dice, MILLION};
 
@@ -11,7 +11,7 @@ use super::dice::{Dice, MILLION};
 pub(crate) enum Survival {
     /// Each piece with this probability, per million.
     Share(u64),
-    /// The first ones.
+    /// The first few pieces.
     First(usize),
     /// All except one.
     AllBut(usize),

@@ -1,6 +1,6 @@
-//! The trace of a run: always a hash, and lines on request.
+//! A run's trace, which is always hashed but only kept as lines on request.
 //!
-//! Runs are deterministic, so a failed run is repeated with lines.
+//! Runs are deterministic, so a failed run is simply repeated with lines enabled.
 
 use std::collections::VecDeque;
 use std::fmt::Write as _;
@@ -13,7 +13,7 @@ use super::workload::register::fold;
 #[derive(Debug)]
 pub(crate) struct Trace {
     hash: u64,
-    /// The last lines, and how many are kept. `None` if no lines were requested.
+    /// The most recent lines, and how many to keep. `None` if no lines were requested.
     lines: Option<(VecDeque<String>, usize)>,
 }
 

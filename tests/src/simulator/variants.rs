@@ -1,10 +1,11 @@
-//! The names of an enum's variants. They come from its `Deserialize`, so no list can miss a new one.
+//! The names of an enum's variants. They come from its `Deserialize` implementation, so there is no list that could
+//! miss a new one.
 
 use serde::Serialize;
 use serde::de::value::StrDeserializer;
 use serde::de::{DeserializeOwned, Error};
 
-/// The error for an unknown variant. It has the names of the known ones.
+/// The error for an unknown variant, which carries the names of the known ones.
 #[derive(Debug, thiserror::Error)]
 #[error("expected one of {0:?}")]
 struct Expected(&'static [&'static str]);
@@ -19,7 +20,7 @@ impl Error for Expected {
     }
 }
 
-/// The names in the order of their declaration.
+/// The names, in declaration order.
 pub(super) fn names<T: DeserializeOwned>() -> &'static [&'static str] {
     T::deserialize(StrDeserializer::<Expected>::new("")).err().expect("no variant has the empty name").0
 }

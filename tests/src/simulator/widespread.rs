@@ -1,8 +1,8 @@
-//! Damage on most media at once, for example by a bad batch of disks. The logs repair each other.
+//! Damage to most media at once, as from a bad batch of disks. The logs repair each other.
 //!
-//! The damage never exceeds what the cluster tolerates. At most f stores lose more than entries
-//! from other logs can repair, and each lost entry still exists in another log. Further damage is
-//! undone before any process starts.
+//! The damage never exceeds what the cluster tolerates: at most f stores suffer losses that entries from other logs
+//! cannot repair, and every lost entry still exists in another log. Any further damage is undone before a process
+//! starts.
 
 use super::damage;
 use super::invariants::{Check, Violation};
@@ -15,7 +15,7 @@ use super::world::World;
 const SPARED: u64 = 200_000;
 
 impl World {
-    /// All members die and find their media damaged.
+    /// Crashes all members and damages their media.
     pub(crate) fn damage_many(&mut self) -> Check {
         if self.plan.medium.durability != Durability::Durable || !self.are_all_whole() {
             return Ok(());
@@ -31,13 +31,13 @@ impl World {
         Ok(())
     }
 
-    /// Whether the stores of all voters are whole.
+    /// Whether all voters' stores are intact.
     fn are_all_whole(&self) -> bool {
         let Some(view) = self.invariants.last_view().filter(|_| !self.is_changing()) else { return false };
         view.voters().all(|slot| store_losses::is_whole(&self.members[slot.member.0 as usize - 1], Some(view)))
     }
 
-    /// Damages the medium of a stopped member, unless that exceeds what the cluster tolerates.
+    /// Damages a stopped member's medium, unless that would exceed what the cluster tolerates.
     fn damage_if_borne(&mut self, index: usize) -> Check {
         let store = &mut self.members[index].store;
         let before = store.disk().duplicate();

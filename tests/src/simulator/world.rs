@@ -1,8 +1,7 @@
 //! The simulated world: a heap of events and their effects.
 //!
-//! It is deterministic. It has one thread, and all random numbers depend on the seed. Events are
-//! ordered by time and then by the order in which they were scheduled. No container depends on
-//! addresses or random hashes.
+//! It is deterministic: there is one thread, and all random numbers derive from the seed. Events are ordered by time,
+//! and then by the order in which they were scheduled. No container depends on addresses or random hashes.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -27,12 +26,12 @@ use super::trace::Trace;
 use super::workload::asking::{Asking, Client, address_of};
 use super::workload::locks::{FeaturePlan, LockEvent, LockWorld};
 
-/// An event. Members and clients are given by index.
+/// An event. Members and clients are identified by index.
 #[derive(Debug)]
 pub(crate) enum Event {
     /// The shell's timer.
     Tick(usize, Run),
-    /// The core takes in its waiting inputs.
+    /// The core processes its pending inputs.
     Wake(usize, Run),
     /// An input from the shell itself.
     Input(usize, Run, Input),
@@ -42,13 +41,13 @@ pub(crate) enum Event {
     Arrive { to: usize, cluster: ClusterId, from: Identity, message: Message },
     /// A scrub is complete.
     Scrub(usize, Run),
-    /// A helper thread reads the entries that the process has skipped at its start.
+    /// A helper thread reads the entries that the process skipped at startup.
     ReadSkipped(usize, Run, Box<nvm_log::SkippedFrames>),
-    /// The timer of a process that repairs its log.
+    /// The timer of a process that is repairing its log.
     Mend(usize, Run),
     /// A process starts.
     Start(usize),
-    /// A planned end of a process.
+    /// A process makes a planned stop.
     Stop(usize, Run),
     /// A client sends a command.
     Ask(usize),
@@ -62,9 +61,9 @@ pub(crate) enum Event {
     Fault,
     /// The next pause of a series begins.
     ShortPause(Victims),
-    /// An event of the lock service.
+    /// A lock service event.
     Lock(LockEvent),
-    /// The next member of a rolling restart.
+    /// The next member in a rolling restart.
     Roll(usize),
 }
 
@@ -118,13 +117,13 @@ pub(crate) struct World {
     /// Bootstrap members whose stores were lost before any view was in force.
     pub(crate) wiped: Vec<bool>,
     pub(crate) network: Network,
-    /// Requests of operators.
+    /// Operator requests.
     pub(crate) changes: Changes,
     /// Clients of the register and the key-value store.
     pub(crate) asking: Asking,
     /// Clients of the lock service, and their connections.
     pub(crate) locks: LockWorld,
-    /// Clients send no new commands.
+    /// Whether clients have stopped sending new commands.
     pub(crate) clients_rest: bool,
     /// Number of successful answers.
     pub(crate) answers_ok: u64,
@@ -133,9 +132,9 @@ pub(crate) struct World {
     bootstrap: Bootstrap,
     /// The bug that was injected.
     pub(crate) mutation: Mutation,
-    /// Faults may happen.
+    /// Whether faults may happen.
     pub(crate) unsafe_now: bool,
-    /// Slowness of disks and links at this time.
+    /// The current slowness of disks and links.
     pub(crate) slowness: Option<Slowness>,
     /// Time at which the faults end.
     pub(crate) safe_at: u64,
@@ -270,8 +269,7 @@ impl World {
         Ok(())
     }
 
-    /// Configuration of a starting process. If its store is empty, the operator has listed the current
-    /// members.
+    /// The configuration for a starting process. If its store is empty, the operator has listed the current members.
     pub(crate) fn configuration(&self, index: usize) -> Bootstrap {
         let mut bootstrap = self.bootstrap.clone();
         if self.members[index].store.durable.view() == 0
@@ -290,7 +288,7 @@ impl World {
         self.members[index].process.as_ref().is_some_and(|process| process.run == run)
     }
 
-    /// Puts an input into a process's inbox. It is lost if no process runs.
+    /// Puts an input into a process's inbox. It is lost if no process is running.
     pub(crate) fn deliver(&mut self, index: usize, input: Input) {
         let Some(process) = &mut self.members[index].process else { return };
         process.inbox.push_back(input);
@@ -315,7 +313,7 @@ impl World {
         self.schedule(delay, Event::Tick(index, run));
     }
 
-    /// Starts a process unless one runs.
+    /// Starts a process unless one is already running.
     fn on_start(&mut self, index: usize) -> Check {
         self.members[index].starts = false;
         let member = &self.members[index];
@@ -325,7 +323,7 @@ impl World {
         self.start(index)
     }
 
-    /// Starts a process from the content of the store.
+    /// Starts a process from the store's contents.
     pub(crate) fn start(&mut self, index: usize) -> Check {
         let Member { store, pair, .. } = &self.members[index];
         if store.damaged().is_some() || pair.as_ref().is_some_and(Pair::is_lost) {

@@ -1,8 +1,8 @@
-//! How soon followers see a new leader.
+//! Measures how quickly followers see a new leader.
 //!
-//! Two candidates want the lock `leader`. The holder publishes a value. Then it resigns or its
-//! session ends, and the other one becomes the leader and publishes its own value. The time runs
-//! from the request that ends the old leader until a follower has the new value.
+//! Two candidates compete for the lock `leader`, and the holder publishes a value. Then it resigns or its session ends,
+//! and the other candidate becomes the leader and publishes its own value. The time is measured from the request that
+//! ends the old leadership until a follower has the new value.
 
 use std::time::{Duration, Instant};
 
@@ -15,7 +15,7 @@ const LOCK: &str = "leader";
 const LEASE: Duration = Duration::from_secs(10);
 const SEEN_MAX: Duration = Duration::from_secs(20);
 
-/// How a leader ends.
+/// How a leadership ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
     /// It drops its guard.
@@ -24,12 +24,12 @@ pub enum End {
     Dies,
 }
 
-/// Times until the followers saw the new leader, ascending.
+/// How long the followers took to see the new leader, in ascending order.
 #[derive(Clone, Debug)]
 pub struct Seen(pub Vec<Duration>);
 
 impl Seen {
-    /// The time in the middle.
+    /// The median time.
     pub fn median(&self) -> Duration {
         self.0.get(self.0.len() / 2).copied().unwrap_or_default()
     }
@@ -43,10 +43,10 @@ impl Seen {
 /// A value and when a follower saw it.
 type Sight = (String, Instant);
 
-/// Ends `rounds` leaders while `followers` clients watch.
+/// Changes the leader `rounds` times while `followers` clients watch.
 ///
 /// # Errors
-/// A client failed, or a follower missed a leader.
+/// Fails if a client fails, or if a follower misses a leader.
 pub async fn leaders(endpoints: &[String], followers: usize, rounds: usize, end: End) -> Checked<Seen> {
     let (sender, mut sights) = mpsc::unbounded_channel::<Sight>();
     let mut watching = Vec::new();
@@ -110,7 +110,7 @@ async fn follow(client: LockClient, sights: mpsc::UnboundedSender<Sight>) {
     }
 }
 
-/// Waits until each follower has seen this value. Returns the times at which they saw it.
+/// Waits until every follower has seen this value, and returns the times at which they saw it.
 async fn all_see(value: &str, followers: usize, sights: &mut mpsc::UnboundedReceiver<Sight>) -> Checked<Vec<Instant>> {
     let mut times = Vec::new();
     while times.len() < followers {

@@ -1,5 +1,5 @@
-//! Measures watches: how soon followers see a new leader, and whether a watcher receives a long
-//! stream of changes in order while the primary is killed again and again.
+//! Measures watches: how quickly followers see a new leader, and whether a watcher receives a long stream of changes in
+//! order while the primary is repeatedly killed.
 #![expect(
     clippy::disallowed_methods,
     reason = "these benchmarks run real processes in real time; the bans are for the simulator"

@@ -1,4 +1,4 @@
-//! A long stream of changes to one watcher, across kills of the primary.
+//! Streams many changes to one watcher while the primary is repeatedly killed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,29 +10,29 @@ use crate::lab::{Blow, Checked, Cluster, Expected, Failure, views, wrong};
 
 const PREFIX: &str = "stream/";
 const LEASE: Duration = Duration::from_secs(30);
-/// Clients that cause changes, and the locks that each of them acquires at once.
+/// The number of clients that cause changes, and the number of locks that each acquires at once.
 const CLIENTS: usize = 4;
 const AT_ONCE: usize = 32;
-/// Longest wait for the next event.
+/// Timeout for the next event.
 const EVENT_MAX: Duration = Duration::from_secs(60);
 
 /// What the watcher received.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Streamed {
-    /// Changes.
+    /// Number of changes.
     pub changes: u64,
-    /// States. The first one begins the watch, the others follow a failover or an overflow.
+    /// Number of full states. The first starts the watch, and the others follow a failover or an overflow.
     pub states: u64,
     /// Duration of the stream.
     pub took: Duration,
 }
 
-/// Clients acquire and release locks until the watcher has received `changes` changes. Meanwhile
-/// the primary is killed `kills` times, at equal distances. The watcher checks that the changes are
-/// complete and in order, and at the end that they add up to the state.
+/// Clients acquire and release locks until the watcher has received `changes` changes, while the primary is killed
+/// `kills` times at even intervals. The watcher checks that the changes are complete and in order, and finally that
+/// they add up to the state.
 ///
 /// # Errors
-/// A change was missing or out of order, or a client failed.
+/// Fails if a change is missing or out of order, or if a client fails.
 pub async fn stream(cluster: &mut Cluster, changes: u64, kills: u64) -> Checked<Streamed> {
     let endpoints = cluster.endpoints();
     let stop = Arc::new(AtomicBool::new(false));
@@ -101,8 +101,8 @@ async fn take(watch: &mut lock_client::Watch, state: &mut WatchedState, streamed
     }
 }
 
-/// Whether this change may come next: a lock is granted only if it is free, and released only if it
-/// is held. Each lock has only one user.
+/// Whether this change may come next: a lock can only be granted if it is free, and only released if it is held. Each
+/// lock has just one user.
 fn is_next(event: &LockEvent, state: &WatchedState) -> bool {
     let is_held = state.locks.get(&event.name).is_some_and(|lock| !lock.holders.is_empty());
     match event.change {

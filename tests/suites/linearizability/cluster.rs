@@ -1,5 +1,4 @@
-//! Clients of the key-value store on three members in one process, whose primary crashes
-//! repeatedly.
+//! Clients of a three-member, in-process key-value store whose primary crashes repeatedly.
 //!
 //! Time is a counter, because only the order of calls and returns matters.
 
@@ -19,18 +18,18 @@ use wire::{Endpoint, Listener};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 const CLIENTS: u64 = 6;
-/// Keys that are in use at one time.
+/// Number of keys in use at a time.
 const KEYS: u64 = 2;
-/// Calls and returns after which the clients take new keys. This bounds the search for each key,
-/// however many operations a run makes.
+/// Number of calls and returns after which the clients move on to new keys. This bounds the search for each key, no
+/// matter how many operations a run performs.
 const TICKS_PER_KEY: u64 = 100;
 /// Number of crashes.
 const CRASHES: u64 = 3;
-/// Answered operations before the first crash, between two crashes, and after the last one.
+/// Number of answered operations before the first crash, between crashes, and after the last one.
 const OPERATIONS: u64 = 60;
-/// Pause before a client asks all members again.
+/// Delay before a client tries all members again.
 const PAUSE: Duration = Duration::from_millis(10);
-/// Timeout for an answer. The outcome is then unknown.
+/// Timeout for an answer, after which the outcome is unknown.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
 type Recorded = Vec<(u64, Operation<String>)>;
@@ -74,7 +73,7 @@ impl Cluster {
         self.members.insert(id, (node, accepting));
     }
 
-    /// Kills the primary, waits until another serves, and starts the dead one again.
+    /// Kills the primary, waits until another member has taken over, and restarts the dead one.
     async fn crash_primary(&mut self) {
         let first = self.primary().await;
         self.handles.send_modify(|handles| drop(handles.remove(&first)));
@@ -86,7 +85,7 @@ impl Cluster {
         self.start_on(first, peers);
     }
 
-    /// Waits until a member serves as primary.
+    /// Waits until there is an active primary.
     async fn primary(&self) -> u64 {
         let mut waits = JoinSet::new();
         for (id, handle) in self.handles.borrow().iter() {
@@ -113,8 +112,7 @@ async fn accept_peers(listener: Listener, handle: Handle) {
     }
 }
 
-/// Binds the address of a dead member. Retries while a connection attempt to that member uses its
-/// port.
+/// Binds a dead member's address, retrying while a connection attempt to that member is using its port.
 async fn bind_again(endpoint: &Endpoint) -> Listener {
     loop {
         match Listener::bind(endpoint).await {
@@ -133,7 +131,7 @@ fn address(listener: &Listener) -> Endpoint {
     listener.address().expect("bound over TCP").to_string().parse().expect("an address")
 }
 
-/// A client that runs one operation after the other until it is stopped.
+/// A client that runs one operation after another until it is stopped.
 struct Client {
     number: u64,
     handles: watch::Receiver<BTreeMap<u64, Handle>>,

@@ -1,5 +1,5 @@
-//! Threads with lock clients on three real server processes, whose primary is killed. One client is
-//! abandoned while it holds a lock, so its session must end.
+//! Lock clients on several threads, against three real server processes whose primary is killed. One client is
+//! abandoned while holding a lock, so its session must end.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,9 +17,9 @@ use rand_pcg::rand_core::{Rng, SeedableRng};
 const CLIENTS: u64 = 6;
 const LOCKS: u64 = 2;
 const LEASE: Duration = Duration::from_secs(5);
-/// Operators take this lock by force.
+/// Operators release this lock by force.
 const FORCED: &str = "lock/0";
-/// Grants between two events.
+/// Number of grants between two events.
 const GRANTS: u64 = 200;
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -31,7 +31,7 @@ struct Course {
     stops: Arc<AtomicBool>,
 }
 
-/// A user with its own client, until it is stopped.
+/// A user with its own client, which runs until it is stopped.
 struct User {
     course: Course,
     client: LockClient,
@@ -74,8 +74,8 @@ impl User {
         self.course.grants.fetch_add(1, Ordering::Relaxed);
         let mut until = 0;
         for _ in 0..1 + self.chance.next_u64() % 50 {
-            // An invalid guard never becomes valid again. If it is valid after the clock was read,
-            // it was valid at that time too.
+            // An invalid guard never becomes valid again, so if it is valid after the clock was read, it was also valid
+            // at that time.
             let now = Recorder::now();
             let left = guard.valid_for();
             if !left.is_zero() {
@@ -96,7 +96,7 @@ impl User {
         }
     }
 
-    /// Takes a lock by force, whether it is in use or not.
+    /// Releases a lock by force, whether or not it is in use.
     fn force(&mut self) {
         let Ok(entry) = block_on(self.client.inspect(FORCED)) else { return };
         let Some(holder) = entry.holders.first() else { return };
@@ -104,8 +104,8 @@ impl User {
         let action = Action::ForceRelease { token: holder.token.0, now };
         let call = self.course.recorder.call(FORCED, SessionId(0), action);
         let force = ForceRelease { name: LockName::new(FORCED).expect("a name"), token: holder.token, now };
-        // If the answer lists no ended grant, an earlier attempt of this call may have ended it,
-        // and its answer may be lost. The outcome is then unknown.
+        // If the answer lists no ended grant, an earlier attempt at this call may have ended it and lost its answer.
+        // The outcome is then unknown.
         if block_on(self.client.force_release(force)).is_ok_and(|ended| !ended.is_empty()) {
             call.answered(Answer::Done);
             self.course.forced.fetch_add(1, Ordering::Relaxed);
@@ -187,7 +187,7 @@ fn answers_to_lock_clients_are_linearizable_while_the_primary_is_killed() {
     let history = history();
     check(&history, View::Users).unwrap_or_else(|violation| panic!("{violation}"));
 
-    // The check must be able to fail. Without the end of one guard, the history is invalid.
+    // Prove that the check can fail: without the end of one guard, the history is invalid.
     let mut text = Vec::new();
     history.write(&mut text).expect("written");
     let text = String::from_utf8(text).expect("text");

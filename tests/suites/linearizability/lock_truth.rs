@@ -1,5 +1,4 @@
-//! Generates valid histories: a lock that is correct by construction, with clients that wait, die
-//! and forget.
+//! Generates valid histories from a lock that is correct by construction, with clients that wait, die and forget.
 
 use std::collections::BTreeMap;
 
@@ -41,9 +40,9 @@ pub(super) struct Truth {
     /// Guards in use. In the service's view, one for each grant.
     guards: Vec<Guard>,
     last_token: u64,
-    /// Sessions of the last grant.
+    /// The sessions that received the last grant.
     granted_last: Vec<u64>,
-    /// The last op was a shared grant. Another grant may belong to the same op.
+    /// Whether the last op was a shared grant, in which case another grant may belong to the same op.
     shared_grant: bool,
     next_session: u64,
     /// Users with their sessions.
@@ -57,7 +56,7 @@ pub(super) struct Truth {
 }
 
 impl Truth {
-    /// Runs `steps` steps. On average, a client dies once in `60 * rare` steps.
+    /// Runs `steps` steps. On average, a client dies once every `60 * rare` steps.
     pub(super) fn run(seed: u64, view: View, steps: u64, rare: u64) -> Truth {
         let users_of_each = if view == View::Users { 2 } else { 1 };
         let users = (0..CLIENTS * users_of_each).map(|user| (1 + (user / users_of_each) as u64, User::Idle));
@@ -171,8 +170,8 @@ impl Truth {
         }
     }
 
-    /// The token, if the lock can be granted now: from the session's cached grant, or from a new
-    /// one after idle grants of others were revoked.
+    /// The token, if the lock can be granted now, either from the session's cached grant or from a new grant after
+    /// revoking other sessions' idle grants.
     fn take(&mut self, session: u64, mode: Mode) -> Option<u64> {
         let excludes = |guard: &Guard| !guard.mode.is_compatible_with(mode);
         if self.guards.iter().any(excludes) {

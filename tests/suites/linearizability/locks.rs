@@ -1,4 +1,4 @@
-//! Tests the checker of locks with valid and invalid histories.
+//! Tests the lock history checker with valid and invalid histories.
 
 use std::assert_matches;
 
@@ -9,8 +9,8 @@ use plumeria_tests::linearizability::locks::{
 
 const BOTH: [View; 2] = [View::Service, View::Users];
 
-/// Parses a history of one lock, one operation per line: `FROM..TO SESSION ACTION = ANSWER`.
-/// Without `TO` and answer, the outcome is unknown. A number is a token.
+/// Parses the history of one lock, with one operation per line: `FROM..TO SESSION ACTION = ANSWER`. Without `TO` and an
+/// answer, the outcome is unknown. A number is a token.
 fn history(text: &str) -> History {
     let mut history = History::default();
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
@@ -60,7 +60,7 @@ fn expect_right(view: View, text: &str) {
     assert_eq!(check(&history(text), view), Ok(()), "{view:?}: {text}");
 }
 
-/// Expects that the search rejects the history.
+/// Expects the search to reject the history.
 #[track_caller]
 fn expect_wrong(view: View, text: &str) {
     let verdict = check_order(&history(text), view);
@@ -68,7 +68,7 @@ fn expect_wrong(view: View, text: &str) {
     assert!(check(&history(text), view).is_err());
 }
 
-/// Expects that both passes reject the history.
+/// Expects both passes to reject the history.
 #[track_caller]
 fn expect_wrong_at_once(view: View, text: &str) {
     expect_wrong(view, text);
@@ -153,7 +153,7 @@ fn a_group_granted_by_one_op_shares_its_token_and_an_exclusive_one_never_does() 
         expect_right(view, "0..9 1 shared = 5\n 10..11 2 shared = 5");
         expect_wrong(view, "0..9 1 shared = 5\n 10..11 1 release 5 = ok\n 12..13 2 exclusive = 5");
     }
-    // A session cannot use an ended grant.
+    // A session cannot use a grant that has ended.
     expect_wrong_at_once(
         View::Service,
         "0..1 1 shared = 5\n 2..3 2 shared = 5\n 4..5 1 release 5 = ok\n 6..7 1 shared = 5",
@@ -197,7 +197,7 @@ fn an_unknown_acquire_may_hold_the_lock_or_not() {
         expect_right(view, "0.. 1 exclusive\n 1..2 2 exclusive = busy");
         expect_right(view, "0.. 1 exclusive\n 5..9 1 ends = ok\n 1..2 2 exclusive = busy\n 10..11 2 exclusive = 7");
     }
-    // Once a grant was seen, it stays until its session ends.
+    // Once a grant has been observed, it remains until its session ends.
     expect_wrong(View::Service, "0.. 1 exclusive\n 1..2 2 inspect = 1:5:x\n 3..4 2 exclusive = 6");
     expect_right(View::Service, "0.. 1 exclusive\n 1..2 2 inspect = 1:5:x\n 2.. 1 ends\n 3..4 2 exclusive = 6");
     expect_right(View::Service, "0.. 1 exclusive\n 1..2 2 shared = 5\n 3..4 2 release 5 = ok\n 9..10 2 shared = busy");
@@ -228,7 +228,7 @@ fn a_session_that_ends_frees_its_locks_when_its_client_stops_relying_on_them() {
         expect_right(view, &format!("{held} 50..51 2 exclusive = 6"));
         expect_right(view, &format!("{held} 50..51 2 exclusive = busy"));
         expect_wrong_at_once(view, &format!("{held} 5..9 2 exclusive = 6"));
-        // The end was certain at 20.
+        // The session had certainly ended by 20.
         let known = "0..1 1 exclusive = 5\n 10..20 1 ends\n";
         expect_right(view, &format!("{known} 21..22 2 exclusive = 6"));
         expect_wrong_at_once(view, &format!("{known} 21..22 1 exclusive = 6"));
@@ -247,7 +247,7 @@ fn a_grant_to_a_session_that_must_have_ended_is_refused() {
 
 #[test]
 fn a_lapsed_guard_of_a_living_session_blocks_no_other_client() {
-    // The lease ended at 10 by the client's clock. The user dropped its guard at 30.
+    // The lease expired at 10 by the client's clock, and the user dropped its guard at 30.
     let lapsed = "0..1 1 exclusive = 5\n 10..30 1 release 5 = ok\n";
     expect_right(View::Users, &format!("{lapsed} 11..12 2 exclusive = 6"));
     expect_wrong_at_once(View::Users, &format!("{lapsed} 8..9 2 exclusive = 6"));
@@ -261,7 +261,7 @@ fn a_lapsed_guard_of_a_living_session_blocks_no_other_client() {
 #[test]
 fn a_forced_release_ends_the_holders_guards_before_another_has_the_lock() {
     let forced = "0..1 1 exclusive = 5\n 2..3 0 force 5 = ok\n";
-    // The grant was ended by force, and its guard is still valid.
+    // The grant was released by force, but its guard is still valid.
     expect_wrong_at_once(View::Users, &format!("{forced} 4..5 2 exclusive = 6\n 6..7 1 release 5 = ok"));
     expect_right(View::Users, &format!("{forced} 4..7 2 exclusive = 6\n 6..9 1 release 5 = ok"));
     expect_right(

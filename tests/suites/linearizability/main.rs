@@ -1,5 +1,4 @@
-//! Tests the linearizability checker with valid and invalid histories, and checks histories of a
-//! real cluster.
+//! Tests the linearizability checker with valid and invalid histories, and checks histories from a real cluster.
 
 mod cluster;
 mod lock_cluster;
@@ -13,8 +12,8 @@ mod transfers;
 
 use plumeria_tests::linearizability::{Action, Answer, History, Operation, Violation, check};
 
-/// Parses a history of registers, one operation per line: `FROM..TO ACTION KEY WORDS = ANSWER`.
-/// Without `TO` and answer, the outcome is unknown. `-` means no value.
+/// Parses a register history, with one operation per line: `FROM..TO ACTION KEY WORDS = ANSWER`. Without `TO` and an
+/// answer, the outcome is unknown. `-` means no value.
 fn history(text: &str) -> History<String, String> {
     let mut history = History::default();
     for line in text.lines().map(str::trim).filter(|line| !line.is_empty()) {
@@ -46,7 +45,7 @@ fn expect_right(text: &str) {
     assert_eq!(check(&history(text)), Ok(()), "{text}");
 }
 
-/// Expects an invalid history of which this many answers can be explained.
+/// Expects an invalid history in which this many answers can be explained.
 fn expect_wrong(explains: usize, text: &str) {
     match check(&history(text)) {
         Err(Violation::NotLinearizable { explained, .. }) => assert_eq!(explained, explains, "{text}"),

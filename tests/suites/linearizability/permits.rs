@@ -1,8 +1,8 @@
-//! Permits of semaphores, starts of jobs, and their lines in a history file.
+//! Semaphore permits, job starts, and their lines in a history file.
 
 use plumeria_tests::linearizability::locks::{HeldPermit, History, Start, View, check};
 
-/// Limit, weight, token, slot, and the times of the return and of the end.
+/// Limit, weight, token, slot, and the times at which the acquire returned and the permit ended.
 type Short = (u32, u32, u64, u32, (u64, u64));
 
 fn of_permits(permits: &[Short]) -> History {
@@ -34,7 +34,7 @@ fn permits_within_their_limits_are_accepted() {
         [(3, 2, 5, 0, (10, 90)), (3, 1, 6, 1, (20, 30)), (3, 1, 7, 1, (30, 90))],
         // Each request's own limit applies.
         [(1, 1, 5, 0, (10, 90)), (2, 1, 6, 1, (20, 90)), (3, 1, 7, 2, (30, 90))],
-        // The first answer arrived late, when its permit was invalid.
+        // The first answer arrived late, when its permit was already invalid.
         [(1, 1, 5, 0, (12, 0)), (1, 1, 6, 0, (10, 20)), (1, 1, 7, 0, (30, 90))],
     ] {
         assert_eq!(check(&of_permits(&permits), View::Users), Ok(()));

@@ -1,4 +1,4 @@
-//! Promises of guards, and their lines in a history file.
+//! Guards' guarantees, and their lines in a history file.
 
 use lock_client::{FencingToken, Mode, SessionId};
 use plumeria_tests::linearizability::locks::{
@@ -7,8 +7,8 @@ use plumeria_tests::linearizability::locks::{
 use rand_pcg::Pcg64Mcg;
 use rand_pcg::rand_core::{Rng, SeedableRng};
 
-/// Session 1 is promised its lock until 90, and finds its guard invalid at 20. Session 2 is granted
-/// the lock at `next`.
+/// Session 1 is guaranteed its lock until 90, but finds its guard invalid at 20. Session 2 is granted the lock at
+/// `next`.
 fn history(modes: [Mode; 2], dropped: Option<u64>, next: u64) -> History {
     let recorder = Recorder::new();
     let guard = recorder.acquire_at("a", SessionId(1), modes[0], 9).granted_at(FencingToken(5), 10);

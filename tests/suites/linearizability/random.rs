@@ -1,5 +1,5 @@
-//! Random histories of registers: short ones that are also judged by brute force, and long ones
-//! that are valid by construction.
+//! Random register histories: short ones that are also checked by brute force, and long ones that are valid by
+//! construction.
 
 use std::assert_matches;
 
@@ -18,7 +18,7 @@ fn below(chance: &mut Pcg64Mcg, bound: u64) -> u64 {
     chance.next_u64() % bound
 }
 
-/// A few operations on few values with random answers. About half of these histories are valid.
+/// A few operations on a few values, with random answers. About half of these histories are valid.
 fn small(seed: u64) -> Vec<Operation<u64>> {
     let chance = &mut Pcg64Mcg::seed_from_u64(seed);
     let value = |chance: &mut Pcg64Mcg| Some(below(chance, 3)).filter(|value| *value > 0);
@@ -71,7 +71,7 @@ fn small_histories_are_judged_as_by_brute_force() {
     assert!((SMALL_HISTORIES / 5..SMALL_HISTORIES * 4 / 5).contains(&right), "{right} of {SMALL_HISTORIES} are right");
 }
 
-/// An open call of a client.
+/// A client's outstanding call.
 struct Call {
     key: u64,
     action: Action<u64>,
@@ -155,7 +155,7 @@ fn long_valid_histories_are_accepted_and_refused_after_one_read_is_changed() {
         let (_, Operation { called, returned: Some((returned, _)), .. }) = operations[changed] else {
             panic!("a read has an answer")
         };
-        // A value from near the beginning that was overwritten since.
+        // A value from near the beginning that has since been overwritten.
         let stale = operations.iter().find_map(|(key, operation)| match operation.returned {
             Some((_, Answer::Holds(Some(held)))) if *key == operations[changed].0 => Some(held),
             _ => None,

@@ -1,5 +1,5 @@
-//! Random histories of locks: short ones that are also judged by brute force, long ones that are
-//! valid by construction, and the same with one change that makes them invalid.
+//! Random lock histories: short ones that are also checked by brute force, long ones that are valid by construction,
+//! and long ones with a single change that makes them invalid.
 
 use std::time::Instant;
 
@@ -15,14 +15,14 @@ use super::lock_truth::{Truth, below};
 
 const SMALL_HISTORIES: u64 = 6_000;
 const LONG_STEPS: u64 = 4_000;
-/// Largest number of operations for brute force.
+/// Maximum number of operations for brute force.
 const SMALL_OPERATIONS: usize = 7;
 
-/// The lock by its definition, without optimisations.
+/// The lock exactly as defined, without optimisations.
 #[derive(Clone, Debug, Default)]
 struct Naive {
-    /// One entry for each guard: session, token (0 if unknown), exclusive. In the service's view
-    /// also: forced.
+    /// One entry per guard: session, token (0 if unknown), whether it is exclusive, and, in the service's view, whether
+    /// it was forced.
     held: Vec<(u64, u64, bool, bool)>,
     /// Session, token, exclusive.
     granted: Vec<(u64, u64, bool)>,
@@ -236,8 +236,7 @@ fn long_valid_histories_are_accepted() {
     }
 }
 
-/// A grant in the second half after which the lock was certainly held for a while, with the end of
-/// that period.
+/// A grant in the second half after which the lock was certainly held for a while, and the end of that period.
 fn held(operations: &[Operation], exclusive: bool) -> Option<(usize, u64, u64)> {
     (operations.len() / 2..operations.len()).find_map(|at| {
         let Operation { session, action: Action::Acquire { mode }, .. } = operations[at] else { return None };
@@ -255,7 +254,7 @@ fn held(operations: &[Operation], exclusive: bool) -> Option<(usize, u64, u64)> 
     })
 }
 
-/// Makes a valid history invalid, or returns `None` if it finds no place for its change.
+/// Makes a valid history invalid, or returns `None` if there is nowhere to make its change.
 type Spoil = fn(&mut Vec<Operation>) -> Option<()>;
 
 const SPOILS: [(&str, Spoil); 5] = [

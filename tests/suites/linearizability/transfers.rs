@@ -1,6 +1,6 @@
-//! Histories of a lock table with and without the injected bugs of transfers and claims.
+//! Lock table histories with and without injected bugs in transfers and claims.
 //!
-//! The tests of tests/porcupine read the same histories. `PLUMERIA_WRITE_VECTORS=1` writes them anew.
+//! The tests in tests/porcupine read the same histories. `PLUMERIA_WRITE_VECTORS=1` regenerates them.
 
 use lock_protocol::{
     ClientIdentity, Command, FencingToken, LockName, Mode, Open, Outcome, Request, RequestNumber, SessionId,
@@ -12,15 +12,15 @@ use rsm::StateMachine;
 /// A bug that is injected around the lock table (L40).
 #[derive(Clone, Copy)]
 enum Bug {
-    /// A transfer frees the lock like a release.
+    /// A transfer frees the lock as if it were a release.
     TransferFrees,
-    /// A used ticket takes the lock from its present holder.
+    /// A spent ticket takes the lock from its current holder.
     ClaimsTwice,
     /// An old ticket claims a lock that was parked again.
     ClaimIgnoresSecret,
 }
 
-/// A lock table and its history. Op numbers serve as times.
+/// A lock table and its history. Op numbers serve as timestamps.
 #[derive(Default)]
 struct Table {
     machine: Machine,
@@ -92,7 +92,8 @@ fn name() -> LockName {
     LockName::new("a").expect("a name")
 }
 
-/// Another client asks for a parked lock. The job is delivered again during its run, and after it has planned a retry.
+/// Another client asks for a parked lock. The job is redelivered while it is running, and again after it has scheduled
+/// a retry.
 fn history(bug: Option<Bug>) -> History {
     let mut table = Table { bug, ..Table::default() };
     let sender = table.take(None).expect("the lock is free");

@@ -1,13 +1,12 @@
-//! Two-phase commit from Gray and Lamport, "Consensus on Transaction Commit" (2006). The numbers of
-//! states of its TLA+ specification `TwoPhase` are published: 288 with 3 resource managers, 8,832
-//! with 5.
+//! Two-phase commit from Gray and Lamport, "Consensus on Transaction Commit" (2006). Its TLA+ specification `TwoPhase`
+//! has published state counts: 288 with 3 resource managers, and 8,832 with 5.
 
 use plumeria_tests::model::protocol::{Choice, Effects, Event, Item, Protocol, Spent};
 use plumeria_tests::model::search::{Bounds, explore};
 
 struct TwoPhase {
     managers: usize,
-    /// Puts in a bug: the transaction manager commits after any prepared message.
+    /// Injects a bug: the transaction manager commits as soon as it receives any prepared message.
     is_hasty: bool,
 }
 

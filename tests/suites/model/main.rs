@@ -1,5 +1,5 @@
-//! Tests the model checker with protocols whose numbers of states are known, and checks the real
-//! cores within small bounds. `model-check` goes further.
+//! Tests the model checker against protocols with known state counts, and checks the real cores within small bounds.
+//! `model-check` uses larger ones.
 
 mod known;
 #[cfg(feature = "mutants")]
@@ -11,7 +11,7 @@ use test_size::short_or_long;
 
 const WITHOUT_BOUND: Bounds = Bounds { depth: usize::MAX, states: usize::MAX };
 
-/// Number of visited states of models that are too large for a test.
+/// How many states to visit in models that are too large for a test.
 fn some_states() -> usize {
     short_or_long(2_000, 20_000)
 }
@@ -45,8 +45,8 @@ fn each_rule_of_quorums_is_needed_but_one() {
     for without in [Without::CommittedBarrier, Without::BarrierHeld, Without::VotersOnly] {
         assert!(check_quorums(3, 4, without).violation.is_some(), "{without:?}");
     }
-    // The rule that acknowledgements of syncing members do not count is not needed here. Any quorum
-    // of reporters also intersects a quorum that contains syncing members.
+    // The rule that syncing members' acknowledgements do not count is not needed here, because any quorum of reporters
+    // also intersects a quorum that contains syncing members.
     assert_eq!(check_quorums(3, 5, Without::InSyncAcks).violation, None);
 }
 
@@ -89,7 +89,7 @@ fn no_schedule_of_one_fail_over_loses_a_committed_entry() {
     assert!(report.is_exhaustive);
 }
 
-/// Small enough to be visited completely.
+/// Small enough to explore exhaustively.
 #[test]
 fn no_schedule_of_one_view_change_with_one_fault_loses_a_committed_entry() {
     let one = ViewBounds { views: 2, crashes: 0, beats: false, grain: Grain::Start, ..ViewBounds::default() };
@@ -108,7 +108,7 @@ fn no_schedule_of_one_view_change_with_one_fault_loses_a_committed_entry() {
     }
 }
 
-/// The number of states stops each of these searches. All states up to some depth are visited.
+/// Each of these searches stops at the state limit, having visited all states up to some depth.
 #[test]
 fn the_first_states_of_larger_models_lose_no_committed_entry() {
     let usual = ViewBounds::default();
@@ -142,8 +142,8 @@ fn the_first_states_of_larger_models_lose_no_committed_entry() {
     }
 }
 
-/// In the mode epoch-ss, a store is lost with its process. The search is complete for one
-/// failover. For two, it visits only the first states.
+/// In epoch-ss mode, a store is lost together with its process. The search is exhaustive for one failover, but only
+/// visits the first states for two.
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
 fn volatile_members_that_restart_in_turn_lose_no_committed_entry() {

@@ -1,4 +1,4 @@
-//! Injects bugs into views and Paxos, to prove that each property of the model checker can fail.
+//! Injects bugs into views and Paxos, to prove that each of the model checker's properties can fail.
 
 use plumeria_tests::broken_output::OutputBug;
 use plumeria_tests::model::search::{Bounds, Report, explore};
@@ -21,7 +21,7 @@ fn expect_violated(property: &str, name: &str, report: Report) {
     assert!(rule.starts_with(property), "{name} must violate '{property}', but violates '{rule}'");
 }
 
-/// Lenient, so that the search must find real damage and not only a wrong message.
+/// The rules are lenient, so that the search must find real damage rather than just a wrong message.
 fn lenient(mutant: ViewMutant) -> ViewBounds {
     let rules = Rules { is_strict: false, mutant: Some(mutant), output_bug: None };
     ViewBounds { rules, grain: Grain::Start, crashes: 0, beats: false, ..ViewBounds::default() }
@@ -80,8 +80,7 @@ fn a_learner_that_counts_for_commits_is_found() {
     views("learner-counts", bounds);
 }
 
-/// See `quorums.rs`: with a fixed n, acknowledgements of syncing members do not endanger committed
-/// entries.
+/// See `quorums.rs`: with a fixed n, acknowledgements from syncing members do not endanger committed entries.
 #[test]
 fn counting_syncing_members_loses_no_committed_entry() {
     let bounds = ViewBounds { scene: Scene::Rejoining, ..lenient(ViewMutant::SyncingCounts) };

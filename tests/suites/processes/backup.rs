@@ -1,4 +1,4 @@
-//! A backup of a cluster of real processes becomes a new cluster.
+//! Backs up a cluster of real processes, and restores it as a new cluster.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -9,12 +9,12 @@ use lock_client::{AcquireError, BackupHeader, LockClient, MemberChange, Mode, ch
 use plumeria_tests::lab::{Blow, Cluster, Expected, run_test, views};
 use tokio::time::{Instant, sleep, timeout};
 
-/// Lease of all clients of the old cluster. The new cluster waits for it.
+/// The lease of all the old cluster's clients, which the new cluster waits out.
 const LEASE: Duration = Duration::from_secs(3);
-/// Deadline for everything that must happen, also on a slow and busy machine.
+/// Deadline for everything that must happen, long enough even for a slow, busy machine.
 const DEADLINE: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(20);
-/// Greater than the number of µs since 1970, until the year 2065.
+/// This exceeds the number of µs since 1970 until the year 2065.
 const FLOOR: u64 = 3_000_000_000_000_000;
 
 fn server() -> &'static Path {
@@ -26,14 +26,14 @@ async fn connect(endpoints: &[String], name: &str) -> LockClient {
     builder.connect_timeout(DEADLINE).connect().await.expect("a session")
 }
 
-/// Saves the state of a member.
+/// Saves a member's state.
 async fn save(endpoint: &str, dir: &Path) -> PathBuf {
     let path = dir.join("backup");
     fetch_backup(endpoint, None, || File::create(&path)).await.expect("a backup");
     path
 }
 
-/// Runs the server program to its end.
+/// Runs the server binary to completion.
 fn run(arguments: &[&str]) -> Output {
     Command::new(server()).args(arguments).env("RUST_LOG", "off").output().expect("it runs")
 }
@@ -49,7 +49,7 @@ fn restore(cluster: &Cluster, id: u64, file: &Path, others: &[&str]) -> Output {
     run(&[&plain[..], &["--no-add-members"], others].concat())
 }
 
-/// The error line of a program that refused to work.
+/// The error line printed by a command that failed.
 fn complaint(output: &Output) -> String {
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(output.status.code() == Some(2) && output.stdout.is_empty(), "{output:?}");
@@ -58,7 +58,7 @@ fn complaint(output: &Output) -> String {
     line.to_owned()
 }
 
-/// Adds a member to the restored cluster, with any primary.
+/// Adds a member to the restored cluster, whichever member is the primary.
 async fn add(cluster: &Cluster, id: u64) {
     let began = Instant::now();
     let change = MemberChange::Add { member: id, address: cluster.endpoint(id), witness: false };
@@ -121,7 +121,7 @@ fn after_a_restore_tokens_are_greater_and_no_lock_is_granted_before_the_longest_
             assert!(tokens.iter().all(|before| guard.token() > *before), "{name}: {} after {tokens:?}", guard.token());
             assert!((FLOOR + 1..1 << 53).contains(&guard.token().0), "{name}: {}", guard.token());
         }
-        // The restored member is not the only one with the state.
+        // The restored member is not the only one that has the state.
         new.stop(1, Blow::Kill).await?;
         let guard =
             timeout(DEADLINE, client.acquire("orders/4", Mode::Exclusive)).await.expect("in time").expect("free");
@@ -141,7 +141,7 @@ fn a_client_of_the_old_cluster_learns_from_the_new_one_that_its_session_is_lost(
         let file = save(&cluster.endpoint(1), dir.path()).await;
         cluster.stop(1, Blow::Kill).await?;
         cluster.wipe(1)?;
-        // The new cluster uses the addresses of the old one.
+        // The new cluster reuses the old one's addresses.
         let restored = restore(&cluster, 1, &file, &["--max-lease", "3s"]);
         assert!(restored.status.success(), "{restored:?}");
         cluster.launch(1)?;

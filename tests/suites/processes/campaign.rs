@@ -9,7 +9,7 @@ fn under_random_faults_no_lock_is_held_twice_and_no_update_is_lost() {
     let evidence = concat!(env!("CARGO_TARGET_TMPDIR"), "/campaign-failures");
     let mut command = Command::new(env!("CARGO_BIN_EXE_campaign"));
     command.args(["--rounds=1", "--round-seconds=9", "--server", env!("CARGO_BIN_EXE_lock-server-under-test")]);
-    // Handshakes take much CPU time in a build without optimisation.
+    // Handshakes use a lot of CPU time in an unoptimised build.
     let has_tls = test_size::short_or_long(false, true);
     command.args(["--seed=1", "--members=3", &format!("--tls={has_tls}"), "--network-threads=2"]);
     let stdout = expect_success(command.args(["--evidence", evidence]));

@@ -1,4 +1,5 @@
-//! The commands with which the README shows the design. They run here with the binaries that Cargo has already built.
+//! The commands that the README uses to demonstrate the design. Here they run with the binaries that Cargo has already
+//! built.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -59,7 +60,7 @@ fn an_interrupted_script_leaves_no_files_behind() {
     });
 }
 
-/// An option must not stop it from looking there.
+/// Passing an option must not stop the script from looking in the environment.
 #[test]
 fn the_lock_tester_script_finds_its_cluster_in_the_environment() {
     run_test(async {
@@ -71,7 +72,7 @@ fn the_lock_tester_script_finds_its_cluster_in_the_environment() {
     });
 }
 
-/// The mount tests of yfs run its demo.
+/// The yfs demo is run by yfs's own mount tests.
 #[test]
 fn the_readme_lists_exactly_the_tested_commands() {
     let (_, table) = include_str!("../../../README.md").split_once("| demo |\n").expect("the table of the parts");

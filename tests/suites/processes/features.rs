@@ -1,4 +1,4 @@
-//! Features of locks, each on three real server processes.
+//! Lock features, each tested on three real server processes.
 
 use std::assert_matches;
 use std::path::Path;
@@ -10,7 +10,7 @@ use plumeria_tests::lab::{Cluster, Turn};
 
 const LEASE: Duration = Duration::from_secs(10);
 
-/// Runs a test on a serving cluster.
+/// Runs a test on an active cluster.
 fn on_a_cluster<F: Future<Output = ()>>(test: impl FnOnce(Vec<String>) -> F) {
     let _turn = Turn::wait();
     let runtime = plumeria_tests::program::runtime().expect("a runtime");

@@ -1,4 +1,4 @@
-//! Members and clients on hosts with slow disks, slow links, clocks that step, and blocked output.
+//! Members and clients on hosts with slow disks, slow links, clock steps and blocked output.
 
 use std::io::Write;
 use std::path::Path;
@@ -15,19 +15,19 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{Instant, sleep, timeout};
 
-/// Number of holders in a failover. Their renewals are spread over the time between two renewals.
+/// Number of holders during a failover. Their renewals are spread across the renewal interval.
 const HOLDERS: u32 = 8;
 const ROUND_TRIP: Duration = Duration::from_millis(600);
-/// Lease of the holders that must renew it during a test.
+/// The lease of holders that must renew during a test.
 const SHORT_LEASE: Duration = Duration::from_secs(4);
-/// Variable with the address of the server in the process that runs [`hold`].
+/// The environment variable that passes the server's address to the process that runs [`hold`].
 const HOLDER: &str = "PLUMERIA_HOLDER_OF";
 
 fn server() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_lock-server-under-test"))
 }
 
-/// Shows a figure also if the test passes.
+/// Prints a measurement even if the test passes.
 fn report(line: &str) {
     writeln!(std::io::stderr(), "{line}").expect("stderr is open");
 }
@@ -96,7 +96,7 @@ async fn replace_slow_primary(signal: Signal, how: &str) -> Checked<()> {
     Ok(())
 }
 
-/// Whether one of these members serves as primary.
+/// Whether one of these members is the active primary.
 async fn serves(cluster: &Cluster, members: &[u64]) -> bool {
     let statuses = futures::future::join_all(members.iter().map(|id| cluster.status(*id))).await;
     statuses.into_iter().flatten().any(|status| status.serving && status.role == lock_client::Role::Primary)
@@ -121,7 +121,7 @@ fn members_whose_stderr_is_a_full_pipe_replace_their_primary_and_stop_when_asked
 #[test]
 fn a_client_connects_and_holds_a_lock_over_a_round_trip_of_600_ms() {
     run_test(async {
-        // The member's address is that of the link, so that the client cannot learn a faster one.
+        // The member advertises the slow link's address, so that the client cannot discover a faster one.
         let mut cluster = Cluster::new(server(), Cluster::loopback(1)?)?;
         let near = format!("{}:7000", cluster.places()[&1].host);
         cluster.set_through(1, vec!["env".into(), format!("LOCK_SERVER_LISTEN={near}")]);
@@ -153,7 +153,7 @@ async fn slow_link(listener: tokio::net::TcpListener, to: String) {
     while let Ok((near, _)) = listener.accept().await {
         let to = to.clone();
         tokio::spawn(async move {
-            // The handshake of TCP.
+            // Simulate the TCP handshake.
             sleep(ROUND_TRIP).await;
             let Ok(far) = tokio::net::TcpStream::connect(to).await else { return };
             let near = near.into_split();
@@ -163,7 +163,7 @@ async fn slow_link(listener: tokio::net::TcpListener, to: String) {
     }
 }
 
-/// Passes bytes on after half a round trip.
+/// Forwards bytes after half a round trip.
 async fn delay(mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
     let (sender, mut under_way) = tokio::sync::mpsc::channel(1024);
     let receive = async move {
@@ -213,7 +213,7 @@ fn a_step_of_the_time_of_day_does_not_end_a_promise() {
         let call = recorder.acquire("a", other.session(), Mode::Exclusive);
         hosts.step_clock(1, 3600)?;
         let stepped = Recorder::now();
-        // The holder learns of the step at once, because its guard is invalid from then on.
+        // The holder learns of the step immediately, because its guard is invalid from then on.
         let reports = async {
             loop {
                 match next().await {
@@ -237,8 +237,8 @@ fn a_step_of_the_time_of_day_does_not_end_a_promise() {
     });
 }
 
-/// Keeps a guard for ever. Prints its session, its token, the end of its validity or 0, and by how
-/// many seconds the wall-clock time has stepped.
+/// Holds a guard forever. Prints its session, its token, the end of its validity or 0, and the number of seconds by
+/// which the wall clock has been stepped.
 #[expect(clippy::disallowed_methods, reason = "it watches the real clocks")]
 fn hold(endpoint: String) -> ! {
     let client = block_on(LockClient::builder([endpoint]).lease(SHORT_LEASE).connect()).expect("a session");

@@ -1,5 +1,5 @@
-//! Tests with real server processes. They are one program, because they mostly wait and cargo runs
-//! only one program at a time.
+//! Tests with real server processes. They share one binary, because they spend most of their time waiting and Cargo
+//! only runs one test binary at a time.
 
 mod backup;
 mod campaign;

@@ -1,5 +1,5 @@
-//! The mode `ring` with real processes: hosts crash while a client holds locks, and their members
-//! return under the same incarnation.
+//! `ring` mode with real processes: hosts crash while a client holds locks, and their members come back under the same
+//! incarnation.
 
 use std::path::Path;
 
@@ -29,7 +29,7 @@ fn any() -> Expected {
     views(1..=99, [1, 2, 3])
 }
 
-/// Waits until all members have mirrors. Then these hosts crash at once, with all their processes.
+/// Waits until all members have mirrors, and then crashes these hosts at once, with all their processes.
 async fn crash(cluster: &mut Cluster, ids: &[u64]) -> Checked<()> {
     cluster.await_guards().await?;
     ids.iter().try_for_each(|id| cluster.send(*id, Blow::Kill))?;
@@ -69,8 +69,8 @@ fn after_two_of_three_hosts_crash_every_lock_still_has_its_holder() {
     run_test(async {
         let Some((mut cluster, mut keeper)) = start_with_mirrors().await? else { return Ok(()) };
         crash(&mut cluster, &[1, 2]).await?;
-        // Member 3 is the mirror of member 1. The mirror of member 2 was member 1, whose memory is
-        // gone, so member 2 returns as a new incarnation.
+        // Member 3 is member 1's mirror. Member 2's mirror was member 1, whose memory is gone, so member 2 comes back
+        // as a new incarnation.
         cluster.launch(1)?;
         cluster.launch(2)?;
         keeper.is_served().await?;

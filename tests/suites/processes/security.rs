@@ -1,5 +1,5 @@
-//! Mutual TLS on real server processes: which clients and members are served, and that refused ones
-//! do not disturb others.
+//! Mutual TLS on real server processes: which clients and members are accepted, and that rejected ones do not disturb
+//! the others.
 
 #![expect(clippy::disallowed_methods, reason = "certificates live in real time; the bans are for the simulator")]
 
@@ -19,7 +19,7 @@ use tempfile::TempDir;
 use test_cluster::wait::until_async;
 use wire::{DialError, Endpoint, Expected, Hello, Role};
 
-/// Deadline for everything that must happen, also on a busy machine.
+/// Deadline for everything that must happen, long enough even for a busy machine.
 const DEADLINE: Duration = Duration::from_secs(30);
 const LEASE: Duration = Duration::from_secs(10);
 const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -44,7 +44,7 @@ fn client(name: &str) -> Holder {
     Holder::Client(name.into())
 }
 
-/// Replaces the file by renaming, as tools for certificates do.
+/// Replaces the file by renaming, as certificate tools do.
 fn write(path: &Path, text: &str) {
     let new = path.with_extension("new");
     fs::write(&new, text).expect("written");
@@ -119,7 +119,7 @@ fn run(test: impl Future<Output = ()>) {
     plumeria_tests::program::runtime().expect("a runtime").block_on(test);
 }
 
-/// Connects as a member. Returns the reason of the refusal.
+/// Connects as a member, and returns the reason for the rejection.
 async fn speaks_as_member(at: &Endpoint, tls: &Tls, sender: u64) -> String {
     let hello = Hello { role: Role::Peer, cluster: 0, sender, secret: 7 };
     match wire::dial(Some((tls, Expected::AnyMember)), at, &hello, DEADLINE).await {
@@ -330,7 +330,7 @@ fn a_request_that_no_access_rule_allows_is_refused_with_the_reason() {
         let line = denied(&indexer, "billing/a").await;
         assert_eq!(line, "no access rule allows the client 'indexer-7' to acquire 'billing/a'");
         denied(&operator, "index/b").await;
-        // Both in one submission: a refused request does not affect an allowed one.
+        // Both go in one submission, to show that a rejected request does not affect an allowed one.
         let (refused, allowed) =
             tokio::join!(denied(&indexer, "billing/b"), indexer.acquire("index/b", Mode::Exclusive));
         assert!(refused.contains("'billing/b'") && allowed.is_ok());

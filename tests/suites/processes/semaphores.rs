@@ -16,7 +16,7 @@ use plumeria_tests::lab::{Blow, Cluster, Turn};
 use test_cluster::wait::until_async;
 use tokio::time::{sleep, timeout};
 
-/// Deadline of a whole test, also on a busy machine.
+/// Deadline for a whole test, long enough even for a busy machine.
 const DEADLINE: Duration = Duration::from_secs(120);
 const LEASE: Duration = Duration::from_secs(30);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -36,7 +36,7 @@ async fn connect(cluster: &Cluster, name: &str) -> LockClient {
     builder.connect().await.expect("a session")
 }
 
-/// Starts an acquire, and returns when it is the last of this number of waiters.
+/// Starts an acquire, and returns once it is the last of this many waiters.
 async fn queued(client: &LockClient, limit: u32, weight: u32, waiters: usize) -> tokio::task::JoinHandle<Permit> {
     let semaphore = client.semaphore("encode", limit).and_then(|all| all.with_weight(weight)).expect("a size");
     let acquire = tokio::spawn(async move { semaphore.acquire().await.expect("a permit") });

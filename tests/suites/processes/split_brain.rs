@@ -9,7 +9,8 @@ use tokio::net::{TcpListener, TcpStream};
 
 const OTHER_CLUSTER: u128 = 7;
 
-/// Accepts a caller as an outdated member 2 of another cluster. `crates/wire/src/hello.rs` has the layout.
+/// Accepts a caller while posing as an outdated member 2 of another cluster. See `crates/wire/src/hello.rs` for the
+/// layout.
 async fn welcome_as_outdated(mut caller: TcpStream) -> std::io::Result<()> {
     let mut hello = [0; 51];
     caller.read_exact(&mut hello).await?;
@@ -42,7 +43,8 @@ fn a_member_does_not_start_while_an_outdated_member_of_another_cluster_answers()
         found("the reason in the log", async || std::fs::read_to_string(cluster.log(1)).ok()?.find(reason)).await;
         assert!(cluster.status(1).await.is_none());
 
-        // Such an answer does not prove that the cluster was replaced, so the member starts once it is gone.
+        // Such an answer does not prove that the cluster was replaced, so the member starts once the outdated one is
+        // gone.
         outdated.abort();
         drop(outdated.await);
         (2..=3).try_for_each(|id| cluster.launch(id))?;

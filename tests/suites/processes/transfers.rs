@@ -1,4 +1,4 @@
-//! Transfers of locks in a real cluster.
+//! Lock transfers in a real cluster.
 
 use std::path::Path;
 

@@ -58,14 +58,14 @@ impl Versions {
         Ok(LockClient::builder(self.cluster.endpoints()).connect_timeout(DEADLINE).connect().await?)
     }
 
-    /// Waits until a primary that serves has such a status.
+    /// Waits until an active primary reports a matching status.
     async fn primary_with(&self, holds: impl Fn(&MemberStatus) -> bool) -> MemberStatus {
         let is_it =
             |status: &MemberStatus| status.serving && status.role == lock_client::Role::Primary && holds(status);
         found("a primary", async || self.cluster.statuses().await.into_values().find(is_it)).await
     }
 
-    /// Checks that the member does not count, gets no ops, and that both sides report the reason.
+    /// Checks that the member is not counted and receives no ops, and that both sides report the reason.
     async fn expect_excluded(&self, id: u64) -> Checked<()> {
         let reason = format!("ignoring member {id}, because its version is too old");
         let primary =
@@ -80,7 +80,7 @@ impl Versions {
     }
 }
 
-/// Replaces the revision in a welcome that accepts a member. `crates/wire/src/hello.rs` has the layout.
+/// Replaces the revision in a welcome that accepts a member. See `crates/wire/src/hello.rs` for the layout.
 async fn relay(mut caller: TcpStream, real: String, revision: u32) -> std::io::Result<()> {
     let mut member = TcpStream::connect(real).await?;
     caller.set_nodelay(true).and(member.set_nodelay(true))?;

@@ -1,4 +1,4 @@
-//! Very many waiters: they cost nothing while they are idle, and they delay no release.
+//! Large numbers of waiters cost nothing while they are idle, and do not delay any release.
 
 use std::assert_matches;
 use std::io::Write;
@@ -17,7 +17,7 @@ fn server() -> &'static Path {
     Path::new(env!("CARGO_BIN_EXE_lock-server-under-test"))
 }
 
-/// Number of these members' requests whose kind begins with this text.
+/// The number of requests to these members whose kind starts with this text.
 fn requests(cluster: &Cluster, members: &[u64], kind: &str) -> Checked<u64> {
     let pages = members.iter().map(|member| cluster.metrics(*member)).collect::<Result<Vec<_>, _>>()?;
     let sample = format!("_requests_total{{kind=\"{kind}");
@@ -42,7 +42,7 @@ fn l11_idle_waiters_cause_no_requests_and_are_not_repeated_after_a_failover() {
     }
 }
 
-/// Half of the waiters want a lock each, and the others a permit of one semaphore.
+/// Half of the waiters each want their own lock, and the rest want a permit from one semaphore.
 async fn idle_waiters(clients: u64, count: u64) -> Checked<()> {
     let mut cluster = Cluster::start(server(), 3)?;
     cluster.agree_on_any_view().await?;
@@ -67,12 +67,12 @@ async fn idle_waiters(clients: u64, count: u64) -> Checked<()> {
         assert!(began.elapsed() < DEADLINE, "the waiters are not queued");
         sleep(Duration::from_millis(50)).await;
     }
-    // A client has the answers to its acquires when it has that to a later request.
+    // Once a client has the answer to a later request, it also has the answers to its acquires.
     for client in &all {
         assert_matches!(slots(client).try_acquire().await, Ok(None));
     }
 
-    // On a busy machine, the view can change at any time. So each member may have been the primary, or may become it.
+    // On a busy machine the view can change at any time, so any member may have been, or may become, the primary.
     let old = cluster.agree_on_any_view().await?;
     let others: Vec<u64> = (1..=3).filter(|member| *member != old.primary).collect();
     let old_acquires = requests(&cluster, &others, "acquire")?;

@@ -1,4 +1,4 @@
-//! Watches of real clusters.
+//! Watches on real clusters.
 
 use std::path::Path;
 

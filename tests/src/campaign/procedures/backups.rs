@@ -1,4 +1,4 @@
-//! The procedures of the page "Backup and restore".
+//! The procedures from the "Backup and restore" page.
 
 use std::time::Duration;
 
@@ -14,15 +14,15 @@ use crate::campaign::fleet::DEADLINE;
 use crate::lab::{Checked, wrong};
 
 const TIMER_FILE: &str = "/var/lib/plumeria-backup/plumeria.backup";
-// Words that find the samples of the page.
+// Phrases that identify the page's samples.
 pub(super) const STOP: &str = "install -d";
 const FROM_DIRECTORY: &str = "restore --config";
 const FROM_FILE: &str = "restore - --config";
 const START_EMPTY: &str = "{} + &&";
-/// Time in which two clusters that serve would grant the same locks.
+/// Long enough for two active clusters to grant the same locks.
 const OVERLAP: Duration = Duration::from_secs(6);
 
-/// The result of the status check that the page demands before a host is emptied.
+/// The result of the status check that the page requires before a host is emptied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StatusCheck {
     MayEmpty,
@@ -31,7 +31,7 @@ pub(super) enum StatusCheck {
 }
 
 impl StatusCheck {
-    /// Reads the output of `lockctl status` as an operator does.
+    /// Interprets the output of `lockctl status` as an operator would.
     fn of(output: &str, restored: Member) -> StatusCheck {
         let address = restored.endpoint().to_string();
         let row = output.lines().find(|line| line.split_whitespace().nth(1) == Some(&address));
@@ -45,7 +45,7 @@ impl StatusCheck {
     }
 }
 
-/// Repeats the status check until it has this result.
+/// Repeats the status check until it gives the expected result.
 pub(super) async fn await_check(restored: Member, expected: StatusCheck) -> Checked<()> {
     let until = Instant::now() + DEADLINE;
     loop {
@@ -61,7 +61,7 @@ pub(super) async fn await_check(restored: Member, expected: StatusCheck) -> Chec
 }
 
 impl Sequence {
-    /// Runs the command of the timer on one host, and copies the file to the operator's machine.
+    /// Runs the backup timer's command on one host, and copies the file to the operator's machine.
     pub(super) async fn back_up(&mut self, number: usize) -> Checked<()> {
         let unit = manual::read("contrib/systemd/plumeria-backup.service")?;
         let save = unit.lines().find_map(|line| line.strip_prefix("ExecStart=/usr/bin/")).unwrap_or("false");
@@ -112,7 +112,7 @@ impl Sequence {
         self.keepers.marks = self.backup.clone().unwrap_or_default();
         self.on_each(&[first], STOP).await?;
         let output = first.run(&self.commands_for_copy(first)?).await?;
-        // A file from before an upgrade has no members, and an older one can list a host that has a new use.
+        // A file from before an upgrade lists no members, and an older one may list a host that has since been reused.
         let is_move = output.contains("the stored members must never start again");
         if is_move && output.contains("warning") {
             return wrong(format!("a correct restore warns: {output}"));
@@ -120,7 +120,7 @@ impl Sequence {
         self.await_restored(first).await
     }
 
-    /// The commands that restore on this member's host from the operator's backup file.
+    /// The commands that restore the operator's backup file on this member's host.
     pub(super) fn commands_for_copy(&self, member: Member) -> Checked<String> {
         Ok(format!("cp {ROOT}/plumeria.backup .\n{}", self.commands("backup", FROM_FILE, member)?))
     }
@@ -131,7 +131,7 @@ impl Sequence {
         let has_file = self.save_memory(survivor).await?;
         self.set_apart(&reached);
         self.restore_on(survivor, &reached, has_file).await?;
-        // A running client does not move to a cluster with a minority of its endpoints.
+        // A running client does not switch to a cluster that has only a minority of its endpoints.
         self.start_holders(HOLDERS_APART).await?;
         sleep(LEASE + OVERLAP).await;
         self.heal();
@@ -141,9 +141,9 @@ impl Sequence {
         self.await_restored(survivor).await
     }
 
-    /// Saves a backup file if the survivor's log is in memory, and returns whether it is.
+    /// Saves a backup file if the survivor's log is in memory, and returns whether that is the case.
     async fn save_memory(&self, survivor: Member) -> Checked<bool> {
-        // A survivor that lags may lack the last marks.
+        // A lagging survivor may be missing the latest marks.
         self.await_sync().await?;
         if self.has_log_in_memory() {
             let endpoint = survivor.endpoint();
@@ -153,8 +153,8 @@ impl Sequence {
         Ok(self.has_log_in_memory())
     }
 
-    /// Stops the members, restores on `first`, and starts them. A data directory lists the members. So the operator
-    /// corrects the configured list only for a backup file, or if the restore asks for that.
+    /// Stops the members, restores on `first`, and starts them again. A data directory already lists the members, so
+    /// the operator only corrects the configured list when using a backup file, or if the restore asks for it.
     async fn restore_on(&mut self, first: Member, reached: &[Member], has_file: bool) -> Checked<()> {
         self.stage = Stage::Current;
         if self.has_log_in_memory() {
@@ -166,7 +166,8 @@ impl Sequence {
             self.update_lists()?;
         }
         self.restore_and_start(first, has_file).await?;
-        // Behind a partition, the check must warn. This operator continues, so only the wait prevents two holders.
+        // Behind a partition, the check must warn. This operator carries on regardless, so only the waiting period
+        // prevents two holders.
         let is_cut_off = reached.len() < self.members.len();
         await_check(first, if is_cut_off { StatusCheck::RestoredMemberIsSilent } else { StatusCheck::MayEmpty })
             .await?;
@@ -174,7 +175,7 @@ impl Sequence {
         self.start_empty(&others, first).await
     }
 
-    /// Restores on one host from its directory, and perhaps from the timer's file.
+    /// Restores on one host from its data directory, and optionally from the timer's backup file.
     pub(super) async fn restore_and_start(&self, first: Member, has_file: bool) -> Checked<()> {
         let command = self.commands("backup", if has_file { FROM_FILE } else { FROM_DIRECTORY }, first)?;
         let command = command.replace("cat plumeria.backup", &format!("cat {TIMER_FILE}"));
@@ -187,7 +188,7 @@ impl Sequence {
         }
     }
 
-    /// Starts stopped members without their data. They must find the cluster of `first`.
+    /// Starts stopped members without their data. They must find the cluster that `first` belongs to.
     pub(super) async fn start_empty(&self, members: &[Member], first: Member) -> Checked<()> {
         for member in members {
             if member.run(&format!("grep -F ={} /etc/plumeria/plumeria.toml", first.endpoint())).await.is_err() {
@@ -197,9 +198,9 @@ impl Sequence {
         self.on_each(members, START_EMPTY).await
     }
 
-    /// Waits until the restored cluster serves, and restarts the clients.
+    /// Waits until the restored cluster is active, and restarts the clients.
     pub(super) async fn await_restored(&mut self, first: Member) -> Checked<()> {
-        // An older source can list members that were removed since.
+        // An older source may list members that have since been removed.
         for listed in view_of(first).await?.members {
             if self.members.iter().all(|member| member.id != listed.id) {
                 run(&format!("lockctl members remove {} --data-destroyed", listed.id)).await?;
@@ -212,7 +213,7 @@ impl Sequence {
         self.keepers.connect(&tls()?).await
     }
 
-    /// Runs the sample with these words on the host of each member.
+    /// Runs the sample that contains these words on each member's host.
     pub(super) async fn on_each(&self, members: &[Member], words: &str) -> Checked<()> {
         for member in members {
             member.run(&self.commands("backup", words, *member)?).await?;

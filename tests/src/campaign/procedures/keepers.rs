@@ -1,6 +1,7 @@
-//! Two clients that keep their locks until the next restore, one of them through one address. They also run daily jobs.
+//! Two clients that hold their locks until the next restore, and also run daily jobs. One of them connects through a
+//! single address.
 //!
-//! The campaign's other clients hold a lock only for a moment, so they can miss a return to an older state.
+//! The campaign's other clients hold locks only briefly, so they could miss a rollback to an older state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,13 +15,13 @@ use crate::campaign::fleet::DEADLINE;
 use crate::campaign::library::{Granted, Library, Refused, WaitLimits};
 use crate::lab::{Checked, Failure, wrong};
 
-/// The longest lease of all clients, and so the wait after a restore.
+/// The longest lease of any client, and therefore the waiting period after a restore.
 pub(super) const LEASE: Duration = Duration::from_secs(8);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// Outlasts each outage of a sequence.
+/// Outlasts every outage in a sequence.
 const GRACE: Duration = Duration::from_secs(600);
 
-/// The start of the period in which each numbered daily job has run, in ms.
+/// For each numbered daily job, the start of the period in which it ran, in ms.
 pub(super) type Marks = BTreeMap<u64, u64>;
 
 #[derive(Default)]
@@ -64,7 +65,7 @@ impl Keepers {
     async fn check_keeper(&mut self, index: usize) -> Checked<()> {
         let refused = |why: Refused| Failure::Wrong(format!("a keeper is refused: {why}"));
         let Keeper { client, locks } = &mut self.keepers[index];
-        // A lost session takes all its locks along, and a return to an older state takes the last ones.
+        // Checking the newest lock is enough: a lost session loses all its locks, and a rollback loses the newest ones.
         if let Some((name, granted)) = locks.last() {
             let is_valid = Library::confirm(client, &granted.hold).await.map_err(refused)?;
             if !is_valid || !is_listed(client, name, granted.token).await? {
@@ -92,7 +93,7 @@ impl Keepers {
     }
 }
 
-/// Whether the primary knows this grant. Waits for a primary.
+/// Whether the primary knows about this grant. Waits for a primary if there is none.
 async fn is_listed(client: &LockClient, name: &str, token: u64) -> Checked<bool> {
     loop {
         match client.inspect(name).await {

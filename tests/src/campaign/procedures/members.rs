@@ -1,6 +1,6 @@
-//! The procedures that use `lock-server setup`, or change the members.
+//! The procedures that use `lock-server setup` or change the member list.
 //!
-//! The operator runs each change of the members a second time, as a repeated playbook does.
+//! The operator runs every member change twice, as rerunning a playbook would.
 
 use rsm::Durability;
 
@@ -43,7 +43,7 @@ impl Sequence {
         self.keepers.connect(&tls()?).await
     }
 
-    /// Adds a member with the lowest free id, which a removed member may have had.
+    /// Adds a member with the lowest free id, which may have belonged to a removed member.
     pub(super) async fn grow(&mut self, updates_lists: bool) -> Checked<()> {
         let index = self.members.iter().zip(1..).take_while(|(member, id)| member.id == *id).count();
         let member = self.new_member(index as u64 + 1, false).await?;
@@ -78,13 +78,13 @@ impl Sequence {
         Ok(old)
     }
 
-    /// The old host returns afterwards.
+    /// Replaces a member's host, after which the old host comes back.
     pub(super) async fn replace_host(&mut self, number: usize) -> Checked<()> {
         let old = self.retire_host(number).await?;
         self.update_lists()?;
         old.systemctl("start").await?;
         if self.mode == Durability::EpochSs {
-            // It has lost its log, so it only waits.
+            // The old member has lost its log, so it just waits.
             self.check_service().await?;
             return old.systemctl("stop").await;
         }
@@ -113,7 +113,7 @@ impl Sequence {
         self.members.iter().try_for_each(|member| self.update_list(*member))
     }
 
-    /// An empty member needs this, because it knows the others only from its list.
+    /// An empty member needs this, because its list is its only way to find the others.
     pub(super) fn update_list(&self, member: Member) -> Checked<()> {
         member.configure("cluster", Some(&format!("\"{}\"", self.list())))
     }
@@ -133,7 +133,7 @@ impl Sequence {
         }
     }
 
-    /// Runs commands that install a member. Before they copy its directory, it gets the settings of the other hosts.
+    /// Runs the commands that install a member, adding the other hosts' settings before its directory is copied.
     pub(super) async fn install(&self, member: Member, commands: &str) -> Checked<()> {
         let mut lines: Vec<_> = self.settings.iter().map(|(key, value)| format!("{key} = {value}")).collect();
         lines.extend((self.mode != Durability::Nvm).then(|| format!("durability = \"{}\"", self.mode)));

@@ -1,6 +1,6 @@
-//! Restores by a tired operator, who afterwards does what the messages advise.
+//! Mistaken restores by a tired operator, who then follows the advice in the messages.
 //!
-//! No mistake may give a lock two holders, lose a mark that a running cluster has, or stop a healthy majority.
+//! No mistake may give a lock two holders, lose a mark recorded by a running cluster, or stop a healthy majority.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,19 +15,20 @@ use super::step::NUMBERS;
 use crate::campaign::fleet::DEADLINE;
 use crate::lab::{Checked, wrong};
 
-/// Time in which a waiting member asks the others several times, and would start.
+/// Long enough for a waiting member to query the others several times and, if it is going to, to start.
 const RESTART: Duration = Duration::from_secs(4);
-/// Longest wait for the status of one member.
+/// Timeout for one member's status.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
-/// The advice of a restored primary to give up its own cluster.
+/// A restored primary's advice to abandon its own cluster.
 const KEEP_THE_OTHER: &str = "so keep that one";
-/// The advice of a restored primary to give up a second restore.
+/// A restored primary's advice to abandon a second restore.
 const KEEP_THIS: &str = "so keep this one";
-/// The advice of a member that a restore with other addresses keeps from starting.
+/// The advice from a member that cannot start because of a restore with different addresses.
 const STOP_THE_RESTORE: &str = "by mistake and is still waiting for members, stop its members";
 
 impl Sequence {
-    /// One member loses its disk, and the operator restores there from a file of any age. Another member then reboots.
+    /// One member loses its disk, and the operator restores a backup file of any age on it. Another member then
+    /// reboots.
     pub(super) async fn restore_beside(&mut self, number: usize, is_cut_off: bool) -> Checked<()> {
         let lost = self.replica(number);
         let healthy = self.others(lost);
@@ -39,7 +40,7 @@ impl Sequence {
         if is_cut_off {
             self.set_apart(&[lost]);
         } else {
-            // If the restore succeeds, its member starts only while the cluster does not serve.
+            // If the restore succeeds, its member can only start while the cluster is not active.
             commands = commands.replace("systemctl start", "systemctl start --no-block");
         }
         let view_before = view_of(healthy[0]).await?.id;
@@ -56,7 +57,7 @@ impl Sequence {
             result => result?,
         };
         if !is_cut_off {
-            // A busy machine can cause a failover, during which the restore finds no serving cluster.
+            // A busy machine can cause a failover, during which the restore finds no active cluster.
             self.check_service().await?;
             if view_of(healthy[0]).await?.id != view_before {
                 return self.empty_restored(lost, &healthy).await;
@@ -78,7 +79,7 @@ impl Sequence {
         self.give_up_restore(lost, &healthy).await
     }
 
-    /// The other hosts only had no power, and return with their data while the restored cluster waits for them.
+    /// The other hosts had merely lost power, and come back with their data while the restored cluster waits for them.
     pub(super) async fn restore_too_early(&mut self, number: usize) -> Checked<()> {
         let (survivor, old) = self.restore_in_blackout(number).await?;
         return_with_data(&old).await?;
@@ -87,12 +88,13 @@ impl Sequence {
         } else {
             self.give_up_restore(survivor, &old).await?;
         }
-        // The outage can have ended any lease, and a client of one address then moves to the restored cluster.
+        // Any lease may have expired during the outage, and a client that uses a single address then moves to the
+        // restored cluster.
         self.start_holders(HOLDERS).await?;
         self.keepers.connect(&tls()?).await
     }
 
-    /// The operator removes the hosts without power, as advised. They return, and the restored member restarts.
+    /// The operator removes the powered-off hosts, as advised. They then come back, and the restored member restarts.
     pub(super) async fn restore_and_return(&mut self, number: usize) -> Checked<()> {
         let (survivor, mut old) = self.restore_in_blackout(number).await?;
         self.stage = Stage::Current;
@@ -117,7 +119,7 @@ impl Sequence {
         }
         survivor.systemctl("start").await?;
 
-        // A witness needs two replicas beside it.
+        // A witness needs two replicas alongside it.
         old.sort_by_key(|member| member.is_witness);
         for member in old {
             let witness = if member.is_witness { " --witness" } else { "" };
@@ -134,7 +136,8 @@ impl Sequence {
 
     /// Two hosts are restored, and the other members start empty.
     ///
-    /// With a number in the lower half, the operator checks the status first, so both restores still stand still.
+    /// If the number is in the lower half of its range, the operator checks the status first, while both restored
+    /// clusters are still waiting.
     pub(super) async fn restore_twice(&mut self, number: usize) -> Checked<()> {
         let first = self.replica(number);
         let mut others = self.others(first);
@@ -144,7 +147,7 @@ impl Sequence {
         self.update_lists()?;
         self.on_each(&self.members, STOP).await?;
         self.restore_and_start(first, false).await?;
-        // If its sources list other members, the second one starts only while it cannot reach the first.
+        // If its sources list different members, the second host can only start while it cannot reach the first.
         self.set_apart(&[second]);
         self.restore_and_start(second, false).await?;
         self.heal();
@@ -153,7 +156,8 @@ impl Sequence {
         }
         self.start_empty(&others, first).await?;
 
-        // Each advice that the operator follows empties a member, so few rounds leave one cluster.
+        // Each piece of advice that the operator follows empties a member, so only one cluster is left after a few
+        // rounds.
         let until = Instant::now() + 2 * DEADLINE;
         while Instant::now() < until {
             let statuses = self.statuses().await?;
@@ -171,7 +175,8 @@ impl Sequence {
         wrong("the advice leaves two clusters")
     }
 
-    /// Follows the advice of two restores that stand still. It must not matter which of them the operator reads.
+    /// Follows the advice of two restored clusters that are still waiting. It must not matter which one the operator
+    /// asks.
     async fn keep_one_restore(&self, first: Member, second: Member) -> Checked<()> {
         await_check(first, StatusCheck::Unsafe).await?;
         let mut statuses = Vec::new();
@@ -189,7 +194,7 @@ impl Sequence {
         await_check(kept, StatusCheck::MayEmpty).await
     }
 
-    /// Whether a restore lists other addresses than the old cluster, and a starting member advises to stop it.
+    /// Whether a restore lists different addresses from the old cluster, and a starting member advises stopping it.
     async fn keeps_out(&self, restored: Member, starting: Member) -> Checked<bool> {
         let listed: BTreeSet<_> = view_of(restored).await?.members.into_iter().map(|member| member.address).collect();
         if listed == self.members.iter().map(|member| member.endpoint().to_string()).collect() {
@@ -205,11 +210,11 @@ impl Sequence {
         Ok(false)
     }
 
-    /// All hosts but one lose power, and the operator restores on that one. Returns it and the others.
+    /// All hosts but one lose power, and the operator restores on the survivor. Returns the survivor and the others.
     async fn restore_in_blackout(&mut self, number: usize) -> Checked<(Member, Vec<Member>)> {
         let survivor = self.replica(number);
         let old = self.others(survivor);
-        // The other hosts may keep lists that lack the survivor.
+        // The other hosts may keep lists that do not include the survivor.
         self.update_list(survivor)?;
         systemctl_all(&old, "kill").await?;
         self.on_each(&[survivor], STOP).await?;
@@ -218,7 +223,8 @@ impl Sequence {
         Ok((survivor, old))
     }
 
-    /// Follows the advice of a restored member beside the old cluster, after an attempt to remove the old members.
+    /// Follows the advice of a restored member that runs alongside the old cluster, after trying to remove the old
+    /// members.
     async fn give_up_restore(&self, restored: Member, old: &[Member]) -> Checked<()> {
         let advice = await_report(restored, KEEP_THE_OTHER).await?;
         await_check(restored, StatusCheck::Unsafe).await?;
@@ -230,13 +236,13 @@ impl Sequence {
         self.empty_restored(restored, old).await
     }
 
-    /// Stops the member of a mistaken restore, and lets it join the old cluster.
+    /// Stops a member that was restored by mistake, and lets it join the old cluster.
     async fn empty_restored(&self, restored: Member, old: &[Member]) -> Checked<()> {
         self.on_each(&[restored], STOP).await?;
         self.start_empty(&[restored], old[0]).await
     }
 
-    /// The members that answer, with their statuses.
+    /// The members that respond, with their statuses.
     async fn statuses(&self) -> Checked<Vec<(Member, MemberStatus)>> {
         let mut statuses = Vec::new();
         for member in &self.members {
@@ -252,7 +258,7 @@ impl Sequence {
     }
 }
 
-/// The members that this status advises to start empty, if there are two clusters.
+/// The members that this status advises starting empty, if there are two clusters.
 fn advised_to_empty(adviser: &MemberStatus, statuses: &[(Member, MemberStatus)]) -> Vec<Member> {
     let given_up = if reports(adviser, KEEP_THE_OTHER) {
         Some(adviser)
@@ -266,7 +272,7 @@ fn advised_to_empty(adviser: &MemberStatus, statuses: &[(Member, MemberStatus)])
     statuses.iter().filter(|(_, status)| status.cluster == given_up.cluster).map(|(member, _)| *member).collect()
 }
 
-/// The members of other clusters, if one cluster is active. The manual advises to start them empty.
+/// If one cluster is active, the members of all other clusters. The manual advises starting them empty.
 fn outside_active_cluster(statuses: &[(Member, MemberStatus)]) -> Vec<Member> {
     let is_winner =
         |status: &MemberStatus| status.role == Role::Primary && status.serving && !waits_for_members(status);
@@ -275,7 +281,7 @@ fn outside_active_cluster(statuses: &[(Member, MemberStatus)]) -> Vec<Member> {
     left.map(|(member, _)| *member).collect()
 }
 
-/// Starts members as a boot does, which does not wait until they listen.
+/// Starts members the way a boot does, without waiting until they are listening.
 async fn return_with_data(members: &[Member]) -> Checked<()> {
     systemctl_all(members, "start --no-block").await
 }
@@ -304,7 +310,7 @@ async fn await_status_of(member: Member, is_wanted: impl Fn(&MemberStatus) -> bo
     }
 }
 
-/// Waits until the member reports a line with these words, and returns the line.
+/// Waits until the member reports a line that contains these words, and returns that line.
 async fn await_report(member: Member, words: &str) -> Checked<String> {
     let line = await_status_of(member, |status| reports(status, words)).await?.waits_for.unwrap_or_default();
     note(&format!("member {}: {line}", member.id));

@@ -1,4 +1,4 @@
-//! Mistakes with the host of a replaced member, while `cluster` still lists it on the other hosts.
+//! Mistakes involving a replaced member's host, while the other hosts still list it in `cluster`.
 
 use std::time::Duration;
 
@@ -30,15 +30,16 @@ impl Sequence {
         self.update_lists()
     }
 
-    /// The operator rehearses a restore on the retired host, and all real members crash during the drill. They must
-    /// start by themselves once the drill is cleaned up.
+    /// The operator rehearses a restore on the retired host, and all the real members crash during the drill. They must
+    /// start on their own once the drill is cleaned up.
     pub(super) async fn drill_on_retired(&mut self, number: usize) -> Checked<()> {
         let retired = self.retire_host(number).await?;
         self.back_up(number).await?;
         retired.run(&format!("find {} /var/lib/plumeria-backup -mindepth 1 -delete", retired.data_dir())).await?;
         retired.configure("cluster", Some(&format!("\"{}={}\"", retired.id, retired.endpoint())))?;
         retired.configure("preferred-primaries", None)?;
-        // The clients know all hosts, and must not take locks from the drill. Its long wait keeps them out.
+        // The clients know all hosts, but must not acquire locks from the drill cluster. Its long waiting period keeps
+        // them out.
         let commands = self.commands_for_copy(retired)?;
         retired.run(&commands.replace(&format!("--max-lease {}s", LEASE.as_secs()), "--max-lease 1h")).await?;
         let status = format!("lockctl --endpoints {} status", retired.endpoint());
@@ -46,7 +47,7 @@ impl Sequence {
 
         systemctl_all(&self.members, "kill").await?;
         systemctl_all(&self.members, "start --no-block").await?;
-        // Members whose lists lack the retired host do not notice the drill, and can form a majority.
+        // Members whose lists omit the retired host do not notice the drill, and can form a majority.
         let logs: Vec<_> = self.members.iter().map(|member| format!("host-{}.log", member.host)).collect();
         let has_noticed = format!("tail -qn 1 {} | grep 'another cluster'", logs.join(" "));
         run(&format!("until {has_noticed} || lockctl status; do sleep 0.5; done")).await?;
@@ -54,7 +55,7 @@ impl Sequence {
         self.await_sync().await?;
 
         self.update_lists()?;
-        // The outage can have outlasted any lease.
+        // Any lease may have expired during the outage.
         self.start_holders(HOLDERS).await?;
         self.keepers.connect(&tls()?).await
     }

@@ -1,4 +1,4 @@
-//! Runs each sequence in a process of its own, and shrinks a failed one.
+//! Runs each sequence in its own process, and shrinks a sequence that fails.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -61,14 +61,14 @@ pub struct RandomOperator {
 }
 
 struct Outcome {
-    /// Steps that have begun. There are none if namespaces are not possible.
+    /// Steps that have begun. There are none if namespaces are unavailable.
     steps: Vec<Step>,
     failure: Option<String>,
     evidence: PathBuf,
 }
 
 impl Outcome {
-    /// The words of the failure before its details.
+    /// The failure message, without its details.
     fn symptom(&self) -> Option<&str> {
         self.failure.as_deref()?.split([':', ',']).next()
     }
@@ -78,7 +78,7 @@ impl RandomOperator {
     /// Runs the sequences. A child needs the `space`.
     ///
     /// # Errors
-    /// A sequence failed, or could not be started.
+    /// Fails if a sequence fails or cannot be started.
     pub async fn run(&self, space: Option<Space>) -> Result<(), String> {
         let outcome = match space {
             Some(space) => Box::pin(self.run_here(space)).await,
@@ -150,7 +150,7 @@ impl RandomOperator {
         fs::create_dir_all(&self.evidence)?;
         let evidence = tempfile::TempDir::with_prefix_in(format!("operator-{name}-"), &self.evidence)?.keep();
         let transcript = evidence.join("transcript.txt");
-        // Linux divides the CPU time among sessions first. In a shared one, a busy sequence would starve the others.
+        // Linux divides CPU time between sessions first. In a shared session, a busy sequence would starve the others.
         let mut command = Command::new("setsid");
         command.arg(std::env::current_exe()?);
         command.args(["operator", "--child", flag, &format!("--procedures={}", self.procedures)]);
@@ -177,7 +177,7 @@ impl RandomOperator {
             // Only for the transcript.
             drop(site::run("lockctl status --wide").await);
         }
-        // Two holders matter more than the step that has failed.
+        // A lock with two holders is more important to report than the step that failed.
         let judged = sequence.judge().await;
         sequence.keep(&self.evidence)?;
         judged.and(taken)
@@ -200,14 +200,14 @@ impl RandomOperator {
     }
 }
 
-/// Whether this is a fixed sequence that has run, but not completely. It would then pass without its test.
+/// Whether this is a fixed sequence that only ran in part, and would therefore pass without testing its case.
 fn has_skipped_a_step(name: &str, taken: &str) -> bool {
     !taken.is_empty() && FIXED.iter().any(|(fixed, steps)| *fixed == name && *steps != taken)
 }
 
-/// Leaves out ever shorter runs of steps, until each remaining step is needed. The setup always stays.
+/// Removes progressively shorter runs of steps, until every remaining step is needed. The setup is always kept.
 ///
-/// `attempt` returns the steps that have begun if a sequence fails in the same way.
+/// If a sequence fails in the same way, `attempt` returns the steps that it started.
 async fn shrink(mut steps: Vec<Step>, attempt: impl AsyncFn(&[Step]) -> Option<Vec<Step>>) -> Vec<Step> {
     let mut width = steps.len().div_ceil(2);
     while width > 0 {

@@ -20,14 +20,14 @@ use crate::campaign::network::{HUB, Link};
 use crate::lab::{Checked, client_tls, wrong};
 use crate::simulator::dice::Dice;
 
-/// Begins the line of the transcript that announces a step.
+/// Prefix of the transcript line that announces a step.
 pub(super) const STEP_PREFIX: &str = "== ";
-/// Client processes. Each second one uses one address.
+/// Number of client processes. Every other one uses a single address.
 pub(super) const HOLDERS: usize = 4;
-/// The first holders are on the minority's side of a partition.
+/// The first this many holders are on the minority side of a partition.
 pub(super) const HOLDERS_APART: usize = 2;
 const HOLDER_LEASE: Duration = Duration::from_secs(4);
-/// Outlasts the lease of a holder.
+/// Outlasts a holder's lease.
 const PARTITION: Duration = Duration::from_secs(5);
 /// Outlasts a failover.
 const DOWNTIME: Duration = Duration::from_secs(1);
@@ -35,17 +35,17 @@ pub(super) const POLL: Duration = Duration::from_millis(500);
 /// Words that must not appear in a member's log.
 const BAD_WORDS: [&str; 3] = ["panicked at", "this is a bug", "committed entries are lost"];
 
-/// How far the upgrade from the earlier version has come.
+/// How far the upgrade from the earlier version has progressed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Stage {
     Earlier,
-    /// The members run the current version, and can go back.
+    /// The members run the current version, but can still be rolled back.
     Trial,
     Current,
 }
 
 impl Stage {
-    /// Directory with the members' programs.
+    /// The directory that contains the members' binaries.
     pub(super) fn version(self) -> &'static str {
         if self == Stage::Earlier { "earlier" } else { "current" }
     }
@@ -56,13 +56,13 @@ pub(super) struct Sequence {
     has_earlier_version: bool,
     /// The steps before the setup.
     pub(super) choices: Vec<Action>,
-    /// In the order of their ids.
+    /// Sorted by id.
     pub(super) members: Vec<Member>,
-    /// The host that was provided last.
+    /// The most recently provisioned host.
     pub(super) last_host: u8,
     pub(super) mode: Durability,
     pub(super) stage: Stage,
-    /// Changed settings of all members, with their values in TOML.
+    /// The settings that were changed on all members, with their TOML values.
     pub(super) settings: BTreeMap<&'static str, &'static str>,
     /// The marks in the operator's backup file, if there is one.
     pub(super) backup: Option<Marks>,
@@ -91,7 +91,7 @@ impl Sequence {
         }
     }
 
-    /// Takes a step and checks its result. Returns false if the manual does not allow it in this state.
+    /// Performs a step and checks its result. Returns false if the manual does not allow the step in this state.
     pub(super) async fn take(&mut self, step: Step) -> Checked<bool> {
         if !self.allows(step) {
             return Ok(false);
@@ -109,7 +109,7 @@ impl Sequence {
     fn allows(&self, Step { action, number }: Step) -> bool {
         let size = self.members.len();
         let is_upgraded = self.stage != Stage::Earlier;
-        // A restore refuses a mode with the log in memory, so a mistake would also need a change of the mode.
+        // A restore rejects modes that keep the log in memory, so a mistake would also require changing the mode.
         let allows_mistakes = is_upgraded && size >= 3 && !self.has_log_in_memory();
         match action {
             _ if (action <= Action::Setup) != (size == 0) => false,
@@ -187,7 +187,7 @@ impl Sequence {
         }
     }
 
-    /// Checks that the cluster serves without any one member. A smaller cluster first grows to three.
+    /// Checks that the cluster stays available with any one member down. A smaller cluster first grows to three.
     pub(super) async fn lose_each_member(&mut self) -> Checked<()> {
         if self.members.is_empty() {
             return wrong("the sequence has no setup: begin it with setup:3, for example");
@@ -206,7 +206,7 @@ impl Sequence {
         Ok(())
     }
 
-    /// Ends the holders, and checks their history and the members' logs.
+    /// Stops the holders, and checks their history and the members' logs.
     pub(super) async fn judge(&mut self) -> Checked<()> {
         for holder in std::mem::take(&mut self.holders).into_values() {
             holder.kill().await?;
@@ -222,7 +222,7 @@ impl Sequence {
         if is_undecided { wrong("the checker cannot decide the history") } else { Ok(()) }
     }
 
-    /// Stores the history and the logs.
+    /// Saves the history and the logs.
     pub(super) fn keep(&self, evidence: &Path) -> std::io::Result<()> {
         self.books.open().calls.end().write(&mut fs::File::create(evidence.join("history.jsonl"))?)?;
         site::logs().try_for_each(|(host, log)| fs::write(evidence.join(format!("host-{host}.log")), log))
@@ -237,7 +237,7 @@ impl Sequence {
         run("lockctl members wait --timeout 1m").await.map(drop)
     }
 
-    /// Starts or restarts this number of holders.
+    /// Starts or restarts this many holders.
     pub(super) async fn start_holders(&mut self, count: usize) -> Checked<()> {
         for slot in 0..count {
             let crew = Crew {
@@ -282,7 +282,7 @@ impl Sequence {
         self.members[number % self.members.len()]
     }
 
-    /// The largest minority that begins with this member.
+    /// The largest minority that starts with this member.
     pub(super) fn minority(&self, first: Member) -> Vec<Member> {
         self.members.iter().copied().cycle().skip_while(|it| *it != first).take((self.members.len() - 1) / 2).collect()
     }
@@ -308,7 +308,7 @@ pub(super) fn tls() -> Checked<Tls> {
     client_tls(&Path::new(ROOT).join("locks/lab/tls"))
 }
 
-/// Waits until `lockctl status` succeeds. On a loaded machine, a failover can come at any time.
+/// Waits until `lockctl status` succeeds. On a loaded machine, a failover can happen at any time.
 pub(super) async fn await_status() -> Checked<()> {
     let until = Instant::now() + DEADLINE;
     loop {
@@ -334,7 +334,7 @@ pub(super) async fn view_of(member: Member) -> Checked<ViewSummary> {
     wrong(format!("a member reports no view: {}", member.id))
 }
 
-/// Runs `systemctl` on the hosts of these members at the same time.
+/// Runs `systemctl` on these members' hosts concurrently.
 pub(super) async fn systemctl_all(members: &[Member], verb: &str) -> Checked<()> {
     futures::future::try_join_all(members.iter().map(|member| member.systemctl(verb))).await.map(drop)
 }

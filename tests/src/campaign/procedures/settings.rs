@@ -1,4 +1,4 @@
-//! The procedures that restart members: with other settings, directories, modes or versions.
+//! The procedures that restart members with different settings, directories, modes or versions.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use super::sequence::{Sequence, Stage, systemctl_all, view_of};
 use super::site::{Member, run};
 use crate::lab::Checked;
 
-/// Settings that an operator may change at any time, with their values in TOML.
+/// Settings that an operator may change at any time, with their TOML values.
 const SETTINGS: [(&str, &str); 4] =
     [("network-threads", "2"), ("log-format", "\"json\""), ("history-mib", "0"), ("listen", "\"0.0.0.0:7101\"")];
 const CHECK_CONFIG: &str = "sudo -u plumeria lock-server check-config /etc/plumeria/plumeria.toml";
-/// A member with an outdated log waits about half of this time for its neighbour's copy.
+/// A member with an outdated log waits about half this long for its neighbour's copy.
 const REFUSAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ impl Sequence {
         self.roll_out(key, None).await
     }
 
-    /// The disks are in memory, so a restart is not enough even between `nvm` and `full-ss`.
+    /// The disks are in memory, so a restart is not enough even to switch between `nvm` and `full-ss`.
     pub(super) async fn change_mode(&mut self, number: usize) -> Checked<()> {
         let old = self.mode;
         let others: Vec<_> = Durability::ALL.into_iter().filter(|mode| *mode != old).collect();
@@ -76,14 +76,15 @@ impl Sequence {
         run("lockctl upgrade --yes").await.map(drop)
     }
 
-    /// Moves a directory of one member away, or back.
+    /// Moves one of a member's directories elsewhere, or back again.
     pub(super) async fn move_directory(&mut self, number: usize) -> Checked<()> {
         let index = number % self.members.len();
         let removal = self.move_and_restart(index, self.directory(number)).await?;
         self.members[index].run(&removal).await.map(drop)
     }
 
-    /// The manual forbids this return. The members must refuse their outdated logs, and its remedy must work.
+    /// The manual forbids moving back like this. The members must reject their outdated logs, and the manual's remedy
+    /// must work.
     pub(super) async fn move_and_return(&mut self, number: usize) -> Checked<()> {
         let directory = self.directory(number);
         let mut removals = Vec::new();
@@ -103,7 +104,7 @@ impl Sequence {
         Ok(())
     }
 
-    /// In the mode `ring`, a move of this directory changes the place of each member's log.
+    /// In `ring` mode, moving this directory changes where each member's log is stored.
     fn directory(&self, number: usize) -> Directory {
         let is_memory = number % 2 == 1 || self.members.iter().any(|member| member.has_moved_memory);
         if is_memory && self.mode == Durability::Ring { Directory::Memory } else { Directory::Data }
@@ -148,7 +149,7 @@ impl Sequence {
     }
 }
 
-/// Switches a stopped member between the default path of a directory and another one.
+/// Switches a stopped member between a directory's default path and an alternative one.
 async fn switch(member: &mut Member, directory: Directory) -> Checked<()> {
     if directory == Directory::Memory {
         member.has_moved_memory ^= true;

@@ -1,8 +1,8 @@
-//! The operator's machine and the hosts of the members.
+//! The operator's machine and the members' hosts.
 //!
-//! All files are below `/run/site`, which exists only in the campaign's namespaces. A command on host N sees the
-//! directories of `host-N` as its `/etc`, `/var/lib`, `/srv` and `/dev/shm`. The link `programs` of each machine leads
-//! to its installed version.
+//! All files live under `/run/site`, which exists only in the campaign's namespaces. A command on host N sees the
+//! directories in `host-N` as its `/etc`, `/var/lib`, `/srv` and `/dev/shm`. Each machine's `programs` link points to
+//! its installed version.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -22,7 +22,7 @@ pub(super) const ROOT: &str = "/run/site";
 pub(super) const HOSTS: u8 = MEMBERS_MAX + SPARES;
 pub(super) const PORT: u16 = 7101;
 pub(super) const FORWARD_PORT: u16 = 7121;
-/// Longest time for one script, also on a loaded machine.
+/// Timeout for one script, long enough even for a loaded machine.
 const SCRIPT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// What the operator knows about a member.
@@ -58,12 +58,12 @@ impl Member {
         self.run(&format!("systemctl {verb} plumeria")).await.map(drop)
     }
 
-    /// Waits until its process has ended by itself. Returns false after this time.
+    /// Waits for the member's process to exit on its own. Returns false on timeout.
     pub(super) async fn ends_within(self, time: Duration) -> bool {
         run(&format!("flock -s -w {} host-{}/running true", time.as_secs(), self.host)).await.is_ok()
     }
 
-    /// Sets or removes a key of its configuration. The value is in TOML.
+    /// Sets or removes a key in the member's configuration. The value is in TOML.
     pub(super) fn configure(self, key: &str, value: Option<&str>) -> Checked<()> {
         note(&format!("member {}: {key} = {}", self.id, value.unwrap_or("(removed)")));
         let file = format!("{ROOT}/host-{}/etc/plumeria/plumeria.toml", self.host);
@@ -73,7 +73,7 @@ impl Member {
         Ok(fs::write(file, others + &value.map(|value| format!("{start}{value}\n")).unwrap_or_default())?)
     }
 
-    /// Gives it a new host, which has only the package of this version.
+    /// Gives the member a new host, with nothing installed but this version's package.
     pub(super) async fn provide_host(self, version: &str) -> Checked<()> {
         run(&format!("rm -rf host-{0} && cp -r new-host host-{0}", self.host)).await?;
         self.install(version).await
@@ -100,7 +100,7 @@ echo plumeria:x:0: > new-host/etc/group";
     run(script).await.map(drop)
 }
 
-/// Runs a script on the operator's machine. Prints it with its output, and returns that output.
+/// Runs a script on the operator's machine, prints the script and its output, and returns the output.
 pub(super) async fn run(script: &str) -> Checked<String> {
     note(&format!("$ {script}"));
     let mut command = Command::new("sh");
@@ -117,18 +117,18 @@ pub(super) async fn run(script: &str) -> Checked<String> {
     if output.status.success() { Ok(text) } else { wrong(format!("a command fails: {script}\n{}", text.trim_end())) }
 }
 
-/// Prints a line of the transcript, with the time as the members' logs have it.
+/// Prints a transcript line, with a timestamp in the same format as the members' logs.
 #[expect(clippy::disallowed_methods, reason = "the members are real processes")]
 pub(super) fn note(line: &str) {
     println!("{} {line}", humantime::format_rfc3339_millis(SystemTime::now()));
 }
 
-/// This port of all hosts.
+/// This port on every host.
 pub(super) fn endpoints(port: u16) -> Vec<String> {
     (1..=HOSTS).map(|host| format!("{}:{port}", address(host))).collect()
 }
 
-/// The log of each host that has had a member.
+/// The log of every host that has ever run a member.
 pub(super) fn logs() -> impl Iterator<Item = (u8, String)> {
     (1..=HOSTS).filter_map(|host| Some((host, fs::read_to_string(format!("{ROOT}/host-{host}.log")).ok()?)))
 }

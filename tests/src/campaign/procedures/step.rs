@@ -9,7 +9,7 @@ use clap::ValueEnum;
 
 use crate::simulator::dice::Dice;
 
-/// Sequences in which two correct procedures can endanger each other, and those with a mistake.
+/// Sequences in which two correct procedures can interfere with each other, and sequences that contain a mistake.
 pub(super) const FIXED: [(&str, &str); 9] = [
     // Restoring on a host that lists three of five members must not create two clusters.
     ("restore-after-growth", "setup:3,grow-only,grow-only,restore-cut-off"),
@@ -24,12 +24,12 @@ pub(super) const FIXED: [(&str, &str); 9] = [
     ("return-of-removed-members", "setup:1,grow-only,grow-only,restore-and-return:2"),
     // A retired host must neither take its successor's slot nor prevent a restart after a drill.
     ("reuse-of-retired-hosts", "setup:3,return-empty:2,drill-on-retired:1"),
-    // A restore next to an active cluster must fail. Behind a partition, it must let healthy members restart.
+    // A restore alongside an active cluster must fail. Behind a partition, it must let healthy members restart.
     ("restore-for-one-disk", "setup:3,back-up,restore-beside:2,restore-beside-unseen:2"),
-    // A correct restore from a file must print no warning.
+    // A correct restore from a file must not print a warning.
     ("restore-on-new-hosts", "setup:3,back-up,restore-elsewhere"),
 ];
-/// Bound of a step's number. Each size of a cluster divides it.
+/// Upper bound for a step's number. It is divisible by every cluster size.
 pub(super) const NUMBERS: u64 = 60;
 
 /// What a step does. The choices for the setup come first, then the procedures, then the faults.
@@ -121,7 +121,7 @@ impl Step {
         choices.chain([Step { action: Action::Setup, number: size }]).collect()
     }
 
-    /// A procedure or a fault. Those that are seldom possible are drawn more often.
+    /// A procedure or a fault. Those that are rarely possible are drawn more often.
     pub(super) fn draw(dice: &mut Dice) -> Step {
         use Action::{GoBack, Kill, Partition, RestoreFile, RevertSetting, Setup, Shrink, Upgrade};
         let all = Action::value_variants().iter().copied().filter(|action| *action > Setup);

@@ -18,7 +18,7 @@ const NOTICES_DELIVERED: &str = r#"plumeria_callbacks_total{result="acknowledged
 /// Shows the client's cache, the revoker, the releaser and the retryer.
 ///
 /// # Errors
-/// One of them did not do its part.
+/// Fails if one of them does not do its part.
 pub async fn caching(server: &Path) -> Checked<()> {
     let mut cluster = Cluster::new(server, Cluster::loopback(3)?)?;
     cluster.tolerate_silence();
@@ -52,7 +52,7 @@ pub async fn caching(server: &Path) -> Checked<()> {
     }
     println!("releaser: runs alice's revoke hook, then releases the lock");
 
-    // A waiter eventually asks for its grant by itself, so only the second notice proves that the retryer works.
+    // A waiter eventually polls for its grant anyway, so only the second notice proves that the retryer works.
     await_counter(&cluster, primary, GRANTS_FROM_QUEUE, 1).await?;
     let notices = await_counter(&cluster, primary, NOTICES_DELIVERED, 2).await?;
     println!("retryer:  tells bob that the lock is his ({notices} notices delivered, including the revoke)");

@@ -8,10 +8,10 @@ use tokio::time::Instant;
 use super::{BUILD, LOCK, acquire, connect, expect_holder, start};
 use crate::lab::{Blow, Checked, Cluster, views, wrong};
 
-/// Shows a view change, and that a lock keeps its holder and its token through it.
+/// Demonstrates a view change, across which a lock keeps its holder and its token.
 ///
 /// # Errors
-/// The survivors did not agree on a new view, or the lock did not survive.
+/// Fails if the survivors do not agree on a new view, or if the lock does not survive.
 pub async fn failover(server: &Path) -> Checked<()> {
     let mut cluster = Cluster::new(server, Cluster::loopback(3)?)?;
     cluster.tolerate_silence();

@@ -1,7 +1,7 @@
-//! Short runs that print each step, so that a reader can watch one part of the design work.
+//! Short runs that print each step, so that you can watch one part of the design in action.
 //!
-//! Each demo checks what it prints, and returns an error if the behaviour is different.
-//! `tests/scripts/demo` builds and starts them.
+//! Each demo checks what it prints, and returns an error if the actual behaviour differs. `tests/scripts/demo` builds
+//! and runs them.
 
 mod caching;
 mod failover;
@@ -21,10 +21,10 @@ use super::failure::{Checked, wrong};
 /// Longer than any step of a demo, so that no session expires on a busy machine.
 const LEASE: Duration = Duration::from_secs(60);
 const LOCK: &str = "orders/42";
-/// The kind of build, which labels all timings.
+/// The build type, which is printed with all timings.
 const BUILD: &str = if cfg!(debug_assertions) { "debug build" } else { "release build" };
 
-/// Starts all members, and returns when they serve.
+/// Starts all members, and returns once they are active.
 async fn start(cluster: &mut Cluster) -> Checked<super::Agreed> {
     for id in cluster.listed().clone() {
         cluster.launch(id)?;

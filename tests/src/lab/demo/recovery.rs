@@ -1,4 +1,4 @@
-//! A backup is killed and restarted in each durability mode. This is a small form of `bench/run recovery`.
+//! A backup is killed and restarted in each durability mode. This is a scaled-down version of `bench/run recovery`.
 
 use std::io;
 use std::ops::Range;
@@ -16,7 +16,8 @@ use crate::lab::durability::SHARED_MEMORY;
 use crate::lab::start_report::number;
 use crate::lab::{Blow, Checked, Cluster, Return, outlives_process, views, wrong};
 
-/// Numbers of the locks that the backup has in its snapshot, has only in its log, and misses while it is down.
+/// The ranges of locks that are in the backup's snapshot, that are only in its log, and that it misses while it is
+/// down.
 const IN_SNAPSHOT: Range<u32> = 0..4_000;
 const IN_LOG: Range<u32> = 4_000..4_800;
 const MISSED: Range<u32> = 4_800..5_000;
@@ -30,7 +31,7 @@ const LOG_MIB: u64 = 16;
 struct Case {
     name: &'static str,
     mode: Durability,
-    /// Where the members have their data directories.
+    /// The parent of the members' data directories.
     parent_dir: PathBuf,
     crash: Crash,
 }
@@ -45,7 +46,7 @@ enum Crash {
 /// What the restarted member did to get its state back.
 struct Recovery {
     source: &'static str,
-    /// Bytes of its own log.
+    /// Bytes read from its own log.
     read_bytes: u64,
     skipped_bytes: u64,
     replayed_entries: u64,
@@ -55,7 +56,7 @@ struct Recovery {
 /// Compares how the durability modes recover.
 ///
 /// # Errors
-/// A member recovered in a way that does not fit its mode, or lost a lock.
+/// Fails if a member loses a lock, or recovers in a way that does not match its mode.
 pub async fn recovery(server: &Path) -> Checked<()> {
     let disk = std::env::temp_dir();
     let case = |name, mode, parent_dir: &Path, crash| Case { name, mode, parent_dir: parent_dir.into(), crash };
@@ -90,7 +91,7 @@ async fn run(server: &Path, case: &Case) -> Checked<()> {
     let mut cluster = Cluster::new_in(&case.parent_dir, server, Cluster::loopback(3)?)?;
     cluster.set_durability(case.mode)?;
     cluster.set_log_mib(LOG_MIB);
-    // A member without its log is readmitted only after several timeouts, so longer ones would distort its row.
+    // A member without its log is only readmitted after several timeouts, so longer timeouts would distort its row.
     if outlives_process(case.mode) {
         cluster.tolerate_silence();
     }
@@ -189,8 +190,8 @@ async fn restart(cluster: &mut Cluster, id: u64) -> Checked<(String, Duration)> 
     }
 }
 
-/// A member with a log must recover from it, and fetch only the entries that it missed. One without a log must copy
-/// the primary's state.
+/// A member that still has its log must recover from it, and fetch only the entries that it missed. A member without
+/// one must copy the primary's state.
 fn after_process_crash(log: &str, mode: Durability) -> Checked<Recovery> {
     let Some(Return { found, caught_up }) = Return::parse(log)? else { return wrong("the member has not caught up") };
     let fetched = Recovery {
@@ -221,7 +222,7 @@ fn after_process_crash(log: &str, mode: Durability) -> Checked<Recovery> {
     }
 }
 
-/// A member of the ring that has lost its memory must copy its log from its mirror.
+/// A ring member that has lost its memory must copy its log from its mirror.
 fn after_host_crash(log: &str) -> Checked<Recovery> {
     let line_with = |text| log.lines().find(|line| line.contains(text));
     let (Some(copied), Some(caught_up)) = (line_with("restored from the mirror"), line_with(" caught up ")) else {

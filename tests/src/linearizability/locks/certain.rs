@@ -1,12 +1,12 @@
-//! Errors that are certain without a search: overlapping holders, falling tokens, releases without
-//! a grant.
+//! Violations that can be proved without a search: overlapping holders, decreasing tokens, and releases without a
+//! grant.
 //!
-//! All checks follow from the specification and from real time, so no valid history is rejected. A
-//! lock is certainly held from the return of a grant until the call of its end. If a session has
-//! several guards of one grant, the n-th return belongs to the n-th release. If one grant returned
-//! before another was called, the service executed it before the other.
+//! All checks follow from the specification and from real-time order, so a valid history is never rejected. A lock is
+//! certainly held from when its grant returns until the operation that ends it is called. If a session has several
+//! guards for one grant, the n-th return is paired with the n-th release. If one grant returned before another was
+//! called, the service executed it first.
 //!
-//! The checks do not combine facts, so they miss some errors. They take O(n log n).
+//! The checks do not combine facts, so they miss some violations. They run in O(n log n).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ use super::permits::HeldPermit;
 use super::promises::Promise;
 use super::starts::Start;
 
-/// An error, with the operations that show it.
+/// A violation, with the operations that prove it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertainViolation {
     /// Two sessions hold the lock in conflicting modes.
@@ -31,17 +31,17 @@ pub enum CertainViolation {
         /// Second grant.
         second: String,
     },
-    /// A lock was granted while an earlier guard's promise was in force.
+    /// A lock was granted while an earlier guard's guarantee was still in force.
     #[error("lock {lock:?} was granted against a promise:\n  {promise:?}\n  {grant}")]
     BrokenPromise {
         /// Name of the lock.
         lock: String,
-        /// The promise.
+        /// The guarantee.
         promise: Promise,
         /// The grant that came too early.
         grant: String,
     },
-    /// The token of a grant is not greater than that of an earlier grant.
+    /// A grant's token is not greater than that of an earlier grant.
     #[error("lock {lock:?} was granted with a token that is not above {above}:\n  {grant}")]
     TokenNotAbove {
         /// Name of the lock.
@@ -59,17 +59,17 @@ pub enum CertainViolation {
         /// The release.
         release: String,
     },
-    /// A session was granted a lock after its end.
+    /// A session was granted a lock after it had ended.
     #[error("lock {lock:?} was granted to a session that had ended by {ended}:\n  {grant}")]
     GrantedAfterEnd {
         /// Name of the lock.
         lock: String,
-        /// Time at which the end was certain.
+        /// The time by which the session had certainly ended.
         ended: u64,
         /// The grant.
         grant: String,
     },
-    /// A semaphore granted a wrong permit.
+    /// A semaphore granted an invalid permit.
     #[error("semaphore {semaphore:?} granted {fault}:\n  {permit:?}\n  after {others:?}")]
     Permit {
         /// Name of the semaphore.
@@ -81,7 +81,7 @@ pub enum CertainViolation {
         /// Permits that it conflicts with.
         others: Vec<HeldPermit>,
     },
-    /// A transfer or claim has broken a rule.
+    /// A transfer or claim violated a rule.
     #[error("the ticket for lock {lock:?} from the grant {from} {fault}")]
     Ticket {
         /// Name of the lock.
@@ -106,7 +106,7 @@ pub enum CertainViolation {
 /// Checks a history without a search.
 ///
 /// # Errors
-/// The first error that is found. The locks are checked in the order of their names.
+/// Returns the first violation found. Locks are checked in name order.
 pub fn check_certain(history: &History, view: View) -> Result<(), CertainViolation> {
     for (lock, operations) in history.locks() {
         let grants = LockGrants::new(lock, view, operations);
@@ -133,7 +133,7 @@ struct LockGrants<'a> {
     lock: &'a str,
     view: View,
     operations: Vec<&'a Operation>,
-    /// Sorted by the time of their return.
+    /// Sorted by return time.
     grants: Vec<Grant<'a>>,
     /// Tokens of grants that an operator may have ended without waiting for the holder.
     voided: BTreeSet<u64>,
@@ -224,8 +224,8 @@ impl<'a> LockGrants<'a> {
                 *own = before.token.max(*own);
             }
             let own = own.get(&session).copied();
-            // The grant's token must be greater than `above`. If it may also be equal to an earlier
-            // token, `above` is that token minus 1.
+            // The grant's token must be greater than `above`. If it is also allowed to equal an earlier token, `above`
+            // is that token minus 1.
             let above = match (self.view, grant.exclusive) {
                 (View::Users, true) => any.of_others(session).max(own.map(|own| own.saturating_sub(1))),
                 (View::Users, false) => exclusive.of_others(session).max(own.map(|own| own.saturating_sub(1))),
@@ -304,7 +304,7 @@ fn earliest<K: Ord>(times: &mut BTreeMap<K, u64>, key: K, time: u64) {
     *known = time.min(*known);
 }
 
-/// A period in which a lock is certainly held. Its end is excluded.
+/// A period in which a lock is certainly held. The end is exclusive.
 #[derive(Clone, Copy, Debug)]
 struct Hold<'a> {
     grant: &'a Operation,
@@ -313,7 +313,7 @@ struct Hold<'a> {
     until: u64,
 }
 
-/// Greatest token, and greatest token of another session.
+/// The highest token, and the highest token from a different session.
 #[derive(Debug, Default)]
 struct Highest {
     first: Option<(u64, u64)>,

@@ -1,37 +1,34 @@
-//! Histories of locks: calls, answers, and how long clients relied on them.
+//! Lock histories: calls, answers, and how long clients relied on them.
 //!
 //! A history can be recorded in two places ([`View`]).
 //!
-//! - **Service**: what sessions request from the service. An acquire begins a grant and a release
-//!   ends it. The session never gets the same token again.
-//! - **Users**: what the users of caching clients see, guard by guard. Dropping a guard does not
-//!   end the grant: the session may cache the lock and give it to its next user with the same
-//!   token. A user's release takes effect no later than the moment at which its guard became
-//!   invalid.
+//! - **Service**: what sessions request from the service. An acquire starts a grant and a release ends it. The session
+//!   never receives the same token again.
+//! - **Users**: what the users of caching clients see, guard by guard. Dropping a guard does not end the grant, because
+//!   the session may cache the lock and give it to its next user with the same token. A user's release takes effect no
+//!   later than the moment its guard became invalid.
 //!
-//! **The end of a session** is also an operation, [`Action::Expire`]. It is called when the
-//! client's lease ended by its own clock or its process died. It returns when the service was known
-//! to have ended the session, or never. The checker places it anywhere in between. If a guard
-//! became invalid but the session continued, this is a release that was called when the guard was
-//! last valid and that returned when it was dropped.
+//! **The end of a session** is also an operation, [`Action::Expire`]. It is called when the lease expires by the
+//! client's own clock, or when the client's process dies. It returns once the service is known to have ended the
+//! session, which may be never, and the checker can place it anywhere in between. If a guard became invalid but the
+//! session continued, that is recorded as a release that was called when the guard was last valid and returned when it
+//! was dropped.
 //!
-//! Mutual exclusion needs no separate check. No valid order contains a grant while another session
-//! uses the lock in a conflicting mode.
+//! Mutual exclusion needs no separate check, because no valid order contains a grant while another session holds the
+//! lock in a conflicting mode.
 //!
-//! [`check`] runs three passes. [`check_promises`] compares what guards reported as `valid_for()`
-//! with the following grants. [`check_certain`] finds certain errors without a search. Both take
-//! O(n log n). The search is exact.
+//! [`check`] runs three passes. [`check_promises`] compares what guards reported as `valid_for()` with later grants,
+//! and [`check_certain`] finds the violations that can be proved without a search. Both run in O(n log n). The third
+//! pass is the search, which is exact.
 //!
-//! A history can also contain permits of semaphores (`permits.rs`) and starts of jobs that run once
-//! per period (`starts.rs`). [`check`] checks them first. They need no search, and neither do
-//! transfers and claims (`transfers.rs`).
+//! A history can also contain semaphore permits (`permits.rs`) and starts of run-once jobs (`starts.rs`), which
+//! [`check`] checks first. They need no search, and neither do transfers and claims (`transfers.rs`).
 //!
 //! # Limits of this implementation
 //!
-//! - The end of a session is placed separately for each lock. Contradictions between two locks are
-//!   not found.
+//! - The end of a session is placed separately for each lock, so contradictions between two locks are not detected.
 //! - The order of waiters is not checked.
-//! - A permit that an operator takes by force without waiting is reported as an error.
+//! - A permit that an operator force-releases without waiting is reported as a violation.
 //! - A user's "busy" is always accepted, because caches, queues and outages can cause it.
 
 mod certain;
@@ -55,7 +52,7 @@ pub use transfers::{Claim, Transfer};
 use super::search::{self, seek};
 use specification::Placed;
 
-/// Why a history is wrong or undecided.
+/// Why a history is invalid or undecided.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Violation {
     /// Found without a search.
@@ -67,7 +64,7 @@ pub enum Violation {
 }
 
 impl Violation {
-    /// Whether only the search gave up. The other passes found no error.
+    /// Whether the only problem is that the search gave up, meaning that the other passes found no violation.
     pub fn is_undecided(&self) -> bool {
         matches!(self, Violation::Order(search::Violation::Undecided { .. }))
     }
@@ -76,8 +73,8 @@ impl Violation {
 /// Checks whether the history is linearizable.
 ///
 /// # Errors
-/// A permit, start or ticket is wrong, a promise was broken, the history is not linearizable, or the search
-/// gave up. The search runs only if the other passes find no error. All check the locks in the order of their names.
+/// Fails if a permit, start or ticket is invalid, a guarantee was violated, the history is not linearizable, or the
+/// search gave up. The search only runs if the other passes find nothing. All passes check the locks in name order.
 pub fn check(history: &History, view: View) -> Result<(), Violation> {
     history.permits.iter().try_for_each(|(name, permits)| permits::check_permits(name, permits))?;
     history.starts.iter().try_for_each(|(job, starts)| starts::check_starts(job, starts))?;

@@ -1,6 +1,6 @@
-//! Operations on locks, their answers, and a file format with one JSON object per line.
+//! Lock operations, their answers, and a file format with one JSON object per line.
 //!
-//! The binary `check-history` and `tests/porcupine` read this format. All times come from one clock.
+//! The `check-history` binary and `tests/porcupine` read this format. All times come from the same clock.
 //!
 //! ```json
 //! {"lock":"a","session":1,"action":{"acquire":{"mode":"exclusive"}},"called":0,"returned":[1,{"granted":{"token":5}}]}
@@ -8,8 +8,8 @@
 //!
 //! An unknown result is written as `null`. The end of a session has `"action":"expire"` and no `lock`.
 //!
-//! A history also has one line for each guard's latest promise, each permit, each job start, and each successful
-//! transfer and claim, in which `from` is the sender's token:
+//! A history also has one line for each guard's latest guarantee (`promise`), each permit, each job start, and each
+//! successful transfer and claim, where `from` is the sender's token:
 //!
 //! ```json
 //! {"lock":"a","promise":{"session":1,"token":5,"mode":"exclusive","until":90,"dropped":null}}
@@ -50,15 +50,15 @@ pub enum Action {
         /// Token of the grant.
         token: u64,
     },
-    /// The session ends. Called when its client stopped relying on it. Answer: `Done`, when the end
-    /// was certain.
+    /// The session ends. Called when its client stopped relying on it. Answer: `Done`, once the session had certainly
+    /// ended.
     Expire,
     /// An operator ends a grant. The holder's guards become invalid first, unless `now`. Answers:
     /// `Done`, `NotHeld`.
     ForceRelease {
         /// Token of the grant.
         token: u64,
-        /// Without waiting for the holder, whose guards may look valid for a while.
+        /// Do not wait for the holder, whose guards may appear valid for a while longer.
         now: bool,
     },
     /// Read the holders. Answer: `Holders`.
@@ -76,8 +76,7 @@ pub enum Answer {
     },
     /// Another session holds it. Nothing changed.
     Busy,
-    /// The lock was not granted because of a timeout, a cancel or a refusal, and will not be
-    /// granted later.
+    /// The lock was not granted, because of a timeout, cancellation or rejection, and will not be granted later.
     Withdrawn,
     /// Done.
     Done,
@@ -87,17 +86,17 @@ pub enum Answer {
     Holders(Vec<(u64, u64, Mode)>),
 }
 
-/// One operation. All times of a history come from one clock or counter.
+/// One operation. All times in a history come from the same clock or counter.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
-    /// Session, or 0 for an operator without one.
+    /// The session, or 0 for an operator that has none.
     pub session: u64,
     /// What was asked for.
     pub action: Action,
     /// Time of the call.
     pub called: u64,
-    /// Time and answer of the return, or `None` if the outcome is unknown. An operation that
-    /// returns at the time at which another is called counts as concurrent with it.
+    /// The return time and the answer, or `None` if the outcome is unknown. An operation that returns at the same time
+    /// as another is called counts as concurrent with it.
     pub returned: Option<(u64, Answer)>,
 }
 
@@ -111,58 +110,58 @@ impl fmt::Display for Operation {
     }
 }
 
-/// A line of a file with an operation.
+/// An operation line in a history file.
 #[derive(Debug, Serialize, Deserialize)]
 struct Line {
-    /// `None` for the end of a session, which concerns all its locks.
+    /// `None` for the end of a session, which applies to all its locks.
     #[serde(skip_serializing_if = "Option::is_none")]
     lock: Option<String>,
     #[serde(flatten)]
     operation: Operation,
 }
 
-/// A line of a file with a promise.
+/// A guarantee line in a history file.
 #[derive(Debug, Serialize, Deserialize)]
 struct PromiseLine {
     lock: String,
     promise: Promise,
 }
 
-/// A line of a file with a permit.
+/// A permit line in a history file.
 #[derive(Debug, Serialize, Deserialize)]
 struct PermitLine {
     semaphore: String,
     permit: HeldPermit,
 }
 
-/// A line of a file with the start of a job.
+/// A job start line in a history file.
 #[derive(Debug, Serialize, Deserialize)]
 struct StartLine {
     job: String,
     start: Start,
 }
 
-/// A line of a file with a transfer.
+/// A transfer line in a history file.
 #[derive(Debug, Serialize, Deserialize)]
 struct TransferLine {
     lock: String,
     transfer: Transfer,
 }
 
-/// A line of a file with a claim.
+/// A claim line in a history file.
 #[derive(Debug, Serialize, Deserialize)]
 struct ClaimLine {
     lock: String,
     claim: Claim,
 }
 
-/// Why a file is not a history.
+/// Why a file is not a valid history.
 #[derive(Debug, thiserror::Error)]
 pub enum FormatError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("cannot be read: {0}")]
     Io(#[from] io::Error),
-    /// A line is wrong.
+    /// A line is malformed.
     #[error("line {line}: {reason}")]
     Line {
         /// Line number, starting at 1.
@@ -172,11 +171,11 @@ pub enum FormatError {
     },
 }
 
-/// Operations and promises by lock, permits by semaphore, and starts by job, in no order.
+/// Operations and guarantees by lock, permits by semaphore, and starts by job, in no particular order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct History {
     locks: BTreeMap<String, Vec<Operation>>,
-    /// Ends of sessions.
+    /// The operations that end sessions.
     ends: Vec<Operation>,
     promises: BTreeMap<String, Vec<Promise>>,
     pub(super) transfers: BTreeMap<String, Vec<Transfer>>,
@@ -189,15 +188,15 @@ impl History {
     /// Adds an operation on a lock.
     ///
     /// # Panics
-    /// The operation returned before it was called, or it is the end of a session.
+    /// Panics if the operation returned before it was called, or if it is the end of a session.
     pub fn add(&mut self, lock: impl Into<String>, operation: Operation) {
         if let Err(reason) = self.try_add(Some(lock.into()), operation) {
             panic!("{reason}");
         }
     }
 
-    /// Adds the end of a session. Its client stopped relying on it at `called`, and the end was
-    /// certain at `returned`.
+    /// Adds the end of a session. Its client stopped relying on it at `called`, and it had certainly ended by
+    /// `returned`.
     ///
     /// # Panics
     /// See [`History::add`].
@@ -208,32 +207,32 @@ impl History {
         }
     }
 
-    /// Adds the promise of a guard.
+    /// Adds a guard's guarantee.
     pub fn add_promise(&mut self, lock: impl Into<String>, promise: Promise) {
         self.promises.entry(lock.into()).or_default().push(promise);
     }
 
-    /// Adds a transfer of a lock.
+    /// Adds a lock transfer.
     pub fn add_transfer(&mut self, lock: impl Into<String>, transfer: Transfer) {
         self.transfers.entry(lock.into()).or_default().push(transfer);
     }
 
-    /// Adds a claim of a lock.
+    /// Adds a claim of a transferred lock.
     pub fn add_claim(&mut self, lock: impl Into<String>, claim: Claim) {
         self.claims.entry(lock.into()).or_default().push(claim);
     }
 
-    /// Adds a permit of a semaphore.
+    /// Adds a semaphore permit.
     pub fn add_permit(&mut self, semaphore: impl Into<String>, permit: HeldPermit) {
         self.permits.entry(semaphore.into()).or_default().push(permit);
     }
 
-    /// Adds a start of a job that runs once per period.
+    /// Adds a start of a run-once job.
     pub fn add_start(&mut self, job: impl Into<String>, start: Start) {
         self.starts.entry(job.into()).or_default().push(start);
     }
 
-    /// Promises of a lock's guards.
+    /// The guarantees given by a lock's guards.
     pub fn promises(&self, lock: &str) -> &[Promise] {
         self.promises.get(lock).map_or(&[], Vec::as_slice)
     }
@@ -250,7 +249,7 @@ impl History {
         Ok(())
     }
 
-    /// Adds another history with times of the same clock.
+    /// Adds another history whose times come from the same clock.
     pub fn merge(&mut self, other: History) {
         for (lock, operations) in other.locks {
             self.locks.entry(lock).or_default().extend(operations);
@@ -289,10 +288,10 @@ impl History {
         })
     }
 
-    /// Writes one operation, promise, transfer, claim, permit or start per line.
+    /// Writes one operation, guarantee, transfer, claim, permit or start per line.
     ///
     /// # Errors
-    /// Writing failed.
+    /// Fails if a write fails.
     pub fn write(&self, to: &mut impl Write) -> io::Result<()> {
         let on_locks = self.locks.iter().flat_map(|(name, all)| all.iter().map(move |one| (Some(name), one)));
         for (lock, operation) in on_locks.chain(self.ends.iter().map(|end| (None, end))) {
@@ -306,8 +305,7 @@ impl History {
         to.flush()
     }
 
-    /// Reads what [`History::write`] wrote. The histories of several processes may follow each
-    /// other.
+    /// Reads what [`History::write`] wrote. Histories from several processes may be concatenated.
     ///
     /// # Errors
     /// See [`FormatError`].

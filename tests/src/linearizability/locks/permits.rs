@@ -1,9 +1,9 @@
-//! Checks the permits of semaphores.
+//! Checks semaphore permits.
 //!
-//! A semaphore grants its permits in the order of their tokens. So a permit with a smaller token
-//! still counted when another one was granted, if its holder relied on it after that grant had
-//! returned. A permit must fit under its own limit together with all these, and have another slot.
-//! Permits whose answer was lost are unknown, which can only hide an error.
+//! A semaphore grants permits in token order. A permit with a lower token therefore still counted when another was
+//! granted, provided that its holder relied on it after that grant had returned. A permit must fit under its own limit
+//! together with all such permits, and must have a different slot from each. Permits whose answer was lost are unknown,
+//! which can only hide a violation.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +14,11 @@ use super::certain::CertainViolation;
 /// A granted permit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldPermit {
-    /// Session of the holder.
+    /// The holder's session.
     pub session: u64,
-    /// Limit of the request.
+    /// The requested limit.
     pub limit: u32,
-    /// Weight of the request.
+    /// The requested weight.
     pub weight: u32,
     /// Fencing token.
     pub token: u64,
@@ -28,8 +28,8 @@ pub struct HeldPermit {
     pub called: u64,
     /// Time after the acquire returned.
     pub returned: u64,
-    /// The holder relied on the permit until this time: the latest end of validity that it
-    /// reported, or the time before its drop if that is earlier.
+    /// The holder relied on the permit until this time: the latest validity deadline that it reported, or the time just
+    /// before it dropped the permit, whichever is earlier.
     pub until: u64,
 }
 
@@ -37,7 +37,7 @@ pub struct HeldPermit {
 pub(super) fn check_permits(semaphore: &str, permits: &[HeldPermit]) -> Result<(), CertainViolation> {
     let mut by_token = permits.to_vec();
     by_token.sort_by_key(|permit| permit.token);
-    // Permits with smaller tokens, by their end. `last_called` is the one that was requested last.
+    // Permits with lower tokens, ordered by when they end. `last_called` is the one that was requested last.
     let mut earlier: BTreeMap<(u64, u64), HeldPermit> = BTreeMap::new();
     let mut previous: Option<HeldPermit> = None;
     let mut last_called: Option<HeldPermit> = None;

@@ -1,8 +1,8 @@
-//! Checks what guards promised against the following grants.
+//! Checks the guards' guarantees against later grants.
 //!
-//! A guard that reports `valid_for()` promises that no conflicting grant follows its own before this
-//! time has passed or its user has dropped it. The promise also holds if the guard becomes invalid
-//! earlier or its process dies. Only an operator who takes the grant by force ends it.
+//! A guard that reports `valid_for()` guarantees that no conflicting grant will follow its own until that time has
+//! passed or its user has dropped it. The guarantee holds even if the guard becomes invalid sooner or its process dies.
+//! Only a forced release by an operator ends it.
 
 use std::collections::BTreeSet;
 
@@ -12,25 +12,25 @@ use serde::{Deserialize, Serialize};
 use super::certain::CertainViolation;
 use super::operation::{Action, Answer, History, Operation};
 
-/// The latest end of validity that one guard reported.
+/// The latest validity deadline that one guard reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promise {
-    /// Session of the guard.
+    /// The guard's session.
     pub session: u64,
     /// Token of its grant.
     pub token: u64,
-    /// Mode of the guard.
+    /// The guard's mode.
     pub mode: Mode,
-    /// Time before the call of `valid_for()`, plus its result.
+    /// The time just before `valid_for()` was called, plus its result.
     pub until: u64,
-    /// Time before the user dropped the guard, or `None` if it never did.
+    /// The time just before the user dropped the guard, or `None` if it never did.
     pub dropped: Option<u64>,
 }
 
-/// Checks that every promise was kept, in O(n log n).
+/// Checks that every guarantee was honoured, in O(n log n).
 ///
 /// # Errors
-/// The first broken promise. The locks are checked in the order of their names.
+/// Returns the first guarantee that was violated. Locks are checked in name order.
 pub fn check_promises(history: &History) -> Result<(), CertainViolation> {
     for (lock, operations) in history.locks() {
         let forced = operations.iter().filter_map(|operation| match operation.action {
@@ -53,8 +53,8 @@ pub fn check_promises(history: &History) -> Result<(), CertainViolation> {
     Ok(())
 }
 
-/// Tokens in ascending order. Each has the grant that returned first among those from its index
-/// on, with the time of that return.
+/// Tokens in ascending order. Each is paired with the earliest-returning grant at or after its index, and that grant's
+/// return time.
 pub(super) struct Grants<'a>(Vec<(u64, (u64, &'a Operation))>);
 
 impl<'a> Grants<'a> {

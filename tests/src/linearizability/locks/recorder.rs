@@ -1,8 +1,8 @@
-//! Records a history while threads, tasks or processes work.
+//! Records a history while threads, tasks or processes are running.
 //!
-//! An operation's call is stamped before the call, its return after the answer, and the end of a
-//! guard before the release. A cancelled future or a panic leaves an operation with an unknown
-//! outcome. Another process can pass its own time stamps.
+//! An operation's call is timestamped before the call is made, its return after the answer arrives, and the end of a
+//! guard before the release. A cancelled future or a panic leaves an operation with an unknown outcome. Another process
+//! can supply its own timestamps.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -11,7 +11,7 @@ use lock_protocol::{FencingToken, Mode, SessionId};
 use super::operation::{Action, Answer, History, Operation};
 use super::promises::Promise;
 
-/// Records one history. All clones record the same one.
+/// Records a history, which all clones share.
 #[derive(Clone, Debug, Default)]
 pub struct Recorder(Arc<Mutex<History>>);
 
@@ -27,7 +27,7 @@ impl Recorder {
         u64::try_from(now.tv_sec).unwrap_or(0) * 1_000_000_000 + u64::try_from(now.tv_nsec).unwrap_or(0)
     }
 
-    /// An operation is called now.
+    /// Records that an operation is being called now.
     pub fn call(&self, lock: impl Into<String>, session: SessionId, action: Action) -> Call {
         self.call_at(lock.into(), session, action, Recorder::now())
     }
@@ -37,25 +37,24 @@ impl Recorder {
         Call { recorder: self.clone(), lock: Some(lock), operation }
     }
 
-    /// An acquire is called now.
+    /// Records that an acquire is being called now.
     pub fn acquire(&self, lock: impl Into<String>, session: SessionId, mode: Mode) -> Call {
         self.call(lock, session, Action::Acquire { mode })
     }
 
-    /// An acquire was called at this time.
+    /// Records that an acquire was called at this time.
     pub fn acquire_at(&self, lock: impl Into<String>, session: SessionId, mode: Mode, called: u64) -> Call {
         self.call_at(lock.into(), session, Action::Acquire { mode }, called)
     }
 
-    /// A session has ended. Its client relied on it until `since` at most. `certain` means that the
+    /// Records that a session has ended. Its client relied on it until `since` at the latest. `certain` means that the
     /// service has confirmed the end.
     pub fn end(&self, session: SessionId, since: u64, certain: bool) {
         let returned = certain.then(|| Recorder::now().max(since));
         self.history_mut(|history| history.add_end(session.0, since, returned));
     }
 
-    /// The history so far. Drop every [`Call`] and [`Guard`] first, because open operations are not
-    /// included.
+    /// The history so far. Drop every [`Call`] and [`Guard`] first, because outstanding operations are not included.
     pub fn history(&self) -> History {
         self.history_mut(|history| history.clone())
     }
@@ -69,7 +68,7 @@ impl Recorder {
     }
 }
 
-/// An open operation. Dropping it records an unknown outcome.
+/// An outstanding operation. Dropping it records an unknown outcome.
 #[derive(Debug)]
 #[must_use = "dropping it says that its outcome is unknown"]
 pub struct Call {
@@ -97,17 +96,17 @@ impl Call {
         }
     }
 
-    /// The acquire was given up or refused, and will never be granted.
+    /// The acquire was abandoned or rejected, and will never be granted.
     pub fn withdrawn(self) {
         self.withdrawn_at(Recorder::now());
     }
 
-    /// Like [`Call::withdrawn`], with the time of the return.
+    /// Like [`Call::withdrawn`], but with an explicit return time.
     pub fn withdrawn_at(mut self, returned: u64) {
         self.finish(Answer::Withdrawn, returned);
     }
 
-    /// The operation was answered now.
+    /// Records that the operation has just been answered.
     pub fn answered(mut self, answer: Answer) {
         self.finish(answer, Recorder::now());
     }
@@ -141,15 +140,15 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// The guard reported that it is valid until this time. `dropped` is the time before its user
-    /// dropped it, or `None` if it never did.
+    /// Records that the guard reported being valid until this time. `dropped` is the time just before its user dropped
+    /// it, or `None` if it never did.
     pub fn promised(&self, until: u64, dropped: Option<u64>) {
         let lock = self.lock.clone().expect("a guard ends once, by a method that consumes it");
         let promise = Promise { session: self.session, token: self.token, mode: self.mode, until, dropped };
         self.recorder.history_mut(|history| history.add_promise(lock, promise));
     }
 
-    /// The user drops its guard after this call.
+    /// Call this just before the user drops the guard.
     pub fn release(self) {
         let now = Recorder::now();
         self.lapsed(now);
@@ -165,7 +164,7 @@ impl Guard {
         self.end(last_valid, Some((gone.max(last_valid), Answer::Done)));
     }
 
-    /// The guard was last seen valid at `last_valid`. Its end stays unknown.
+    /// The guard was last seen valid at `last_valid`, and it is unknown when it ended.
     pub fn lost(self, last_valid: u64) {
         self.end(last_valid, None);
     }

@@ -1,13 +1,12 @@
 //! The sequential specification: how a single lock answers operations one at a time.
 //!
-//! The rules for tokens follow from the service. A token is the number of the op that granted the
-//! lock, so tokens increase from grant to grant. Only shared grants of the same op have equal
-//! tokens. If users are observed, a session may serve another user from a cached grant, with the
-//! same token. This is possible only if no other session has had the lock in a conflicting mode
-//! since that grant.
+//! The token rules follow from the service. A token is the number of the op that granted the lock, so tokens increase
+//! from grant to grant, and only shared grants made by the same op have equal tokens. In a history of users, a session
+//! may serve another user from a cached grant, with the same token, but only if no other session has held the lock in a
+//! conflicting mode since that grant.
 //!
-//! An acquire with an unknown outcome may have been granted. Its token is unknown. It is written as
-//! 0 and matches every token.
+//! An acquire with an unknown outcome may have been granted. Its token is unknown, so it is written as 0 and matches
+//! any token.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -17,12 +16,12 @@ use lock_protocol::Mode;
 use super::operation::{Action, Answer, Operation};
 use crate::linearizability::search::Sought;
 
-/// Where a history was recorded. See the module above.
+/// Where a history was recorded. See the parent module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum View {
-    /// Between the service and the sessions. Grants begin and releases end a session's hold.
+    /// Between the service and the sessions. A grant starts a session's hold, and a release ends it.
     Service,
-    /// Between caching clients and their users. Grants begin guards, releases end them.
+    /// Between caching clients and their users. A grant creates a guard, and a release ends it.
     Users,
 }
 
@@ -34,28 +33,28 @@ struct Use {
     exclusive: bool,
     /// Number of guards. A session's hold counts as one.
     guards: u32,
-    /// An operator ended it and the service waits for the holder. Others may or may not be granted
-    /// the lock.
+    /// An operator has released it by force, and the service is waiting for the holder. Others may or may not be
+    /// granted the lock.
     forced: bool,
 }
 
 /// State of the lock between two operations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct State {
-    /// By session.
+    /// Keyed by session.
     uses: BTreeMap<u64, Use>,
-    /// Greatest granted token.
+    /// The highest token granted.
     top: u64,
-    /// Greatest token of an exclusive grant, and its session.
+    /// The highest token of an exclusive grant, and its session.
     exclusive: (u64, u64),
-    /// Last token of each session, unless it is smaller than the last exclusive one.
+    /// Each session's last token, unless it is lower than the last exclusive one.
     last: BTreeMap<u64, u64>,
     /// Grants that were ended without their holders' knowledge. Their guards do not conflict with
     /// others.
     voided: BTreeSet<u64>,
-    /// For each grant that may be ended in this way, the number of its answered operations that are
-    /// not placed yet. After the last one, it does not matter whether the grant was ended. The
-    /// state then forgets it, so the search has fewer states to visit.
+    /// For each grant that may be ended in this way, the number of its answered operations that have not been placed
+    /// yet. After the last one, it no longer matters whether the grant was ended, so the state forgets it and the
+    /// search has fewer states to visit.
     to_come: BTreeMap<u64, u32>,
     /// Ended sessions that might still be granted something.
     ended: BTreeSet<u64>,
@@ -66,10 +65,9 @@ pub(super) struct State {
 pub(super) struct Placed<'a> {
     operation: &'a Operation,
     view: View,
-    /// For the end of a session: an open request or a guard of the session may follow later.
+    /// For the end of a session: whether an outstanding request or a guard from that session may follow.
     matters_later: bool,
-    /// For a grant: it may have been ended without the holder's knowledge, which makes its guards
-    /// void.
+    /// For a grant: whether it may have been ended without the holder's knowledge, which voids its guards.
     may_be_void: bool,
 }
 
@@ -93,8 +91,7 @@ impl<'a> Placed<'a> {
             };
             Placed { operation, view, matters_later: operation.called <= last, may_be_void }
         };
-        // A user without an answer has no guard, so it does not matter whether its acquire took
-        // effect.
+        // A user that received no answer has no guard, so it does not matter whether its acquire took effect.
         let is_idle = |operation: &&Operation| {
             let is_unknown_acquire = matches!(operation.action, Action::Acquire { .. }) && operation.returned.is_none();
             view == View::Users && is_unknown_acquire
@@ -104,7 +101,7 @@ impl<'a> Placed<'a> {
 }
 
 impl Placed<'_> {
-    /// State before all operations.
+    /// The initial state.
     pub(super) fn start(all: &[Self]) -> State {
         let may_be_voided = all.iter().filter_map(|placed| match (placed.view, placed.operation.action) {
             (View::Users, Action::ForceRelease { token, now: true }) => Some((token, 0)),
@@ -127,8 +124,8 @@ impl Placed<'_> {
         }
     }
 
-    /// Whether an operation with an unknown outcome can change anything. If its session does not
-    /// have the lock, a release or the end of the session cannot.
+    /// Whether an operation with an unknown outcome can change anything. A release or the end of a session cannot if
+    /// that session does not hold the lock.
     fn may_change(&self, state: &State) -> bool {
         match self.operation.action {
             Action::Expire | Action::Release { .. } | Action::Downgrade { .. } => {
@@ -203,7 +200,7 @@ impl fmt::Display for Placed<'_> {
     }
 }
 
-/// Each method changes the state and returns whether the known answer is the right one.
+/// Each method updates the state, and returns whether the recorded answer is correct.
 impl State {
     fn acquire(&mut self, session: u64, mode: Mode, answer: Option<&Answer>, view: View) -> bool {
         match answer {
@@ -264,8 +261,7 @@ impl State {
         }
     }
 
-    /// Whether the token is as great as the rules require. If not, it is too small in all later
-    /// states too.
+    /// Whether the token is as high as the rules require. If not, it is too low in all later states as well.
     fn is_above(&self, session: u64, mode: Mode, token: u64, view: View) -> bool {
         let last = self.last.get(&session).copied().unwrap_or(0);
         match (view, mode) {
@@ -371,7 +367,7 @@ impl State {
                 }
                 self.uses.retain(|_, held| held.token != token);
             }
-            // The holder is notified first, and its guards become invalid. Nothing changes before that.
+            // The holder is notified first, and its guards become invalid. Nothing changes until then.
             (View::Users, false) => {}
             (View::Service, true) => self.uses.retain(|_, held| !is_meant(held)),
             (View::Service, false) => {
@@ -381,7 +377,7 @@ impl State {
         true
     }
 
-    /// Whether these are the holders. If only users are observed, cached locks may also be listed.
+    /// Whether these are the holders. In a history of users, cached locks may also be listed.
     fn is_held_by(&self, answer: Option<&Answer>, view: View) -> bool {
         let Some(Answer::Holders(listed)) = answer else { return answer.is_none() };
         let is_listed = |session: &u64, held: &Use| {

@@ -1,4 +1,4 @@
-//! Checks that a job that runs once per period, without retries, has no two starts in one period.
+//! Checks that a run-once job without retries never starts twice in one period.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,9 +9,9 @@ use super::certain::CertainViolation;
 pub struct Start {
     /// Session that started the job.
     pub session: u64,
-    /// Begin of the period, in ms since 1970.
+    /// Start of the period, in ms since 1970.
     pub from_ms: u64,
-    /// End of the period, which is excluded.
+    /// End of the period (exclusive).
     pub until_ms: u64,
 }
 

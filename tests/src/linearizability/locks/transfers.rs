@@ -1,9 +1,9 @@
-//! Checks locks that pass from one process to another (L40).
+//! Checks locks that are transferred from one process to another (L40).
 //!
 //! A ticket must work at most once, and nobody else may be granted the lock before the first claim or the deadline.
 //!
-//! The sender's guard and the claimer's guard are ordinary operations of the history. Tokens give the order
-//! of the grants, so the rules for tickets need no search. The sender's token identifies a ticket.
+//! The sender's and the claimer's guards are ordinary operations in the history. Tokens determine the order of grants,
+//! so the ticket rules need no search. A ticket is identified by the sender's token.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,12 +13,12 @@ use super::certain::CertainViolation;
 use super::operation::History;
 use super::promises::Grants;
 
-/// A transfer that has succeeded, and whose parked lock no operator has ended.
+/// A successful transfer whose parked lock was not ended by an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transfer {
     /// Token of the sender's grant.
     pub from: u64,
-    /// Time before the call, plus the time for the claim.
+    /// The time just before the call, plus the time allowed for the claim.
     pub until: u64,
 }
 
@@ -29,7 +29,8 @@ pub struct Claim {
     pub from: u64,
     /// Time of the call.
     pub called: u64,
-    /// Token of the claimer's guard. `None` if it got none. Such an attempt may still have used the ticket.
+    /// The token of the claimer's guard, or `None` if it received no guard. Such an attempt may still have spent the
+    /// ticket.
     pub token: Option<u64>,
 }
 

@@ -1,11 +1,11 @@
-//! An answered command is executed exactly once, with this answer, and after everything that was
-//! answered before it was sent.
+//! An answered command is executed exactly once, with that answer, and after every command that had been answered by
+//! the time it was sent.
 
 use super::{Check, Invariants, Violation};
 use crate::simulator::workload::register::{CommandId, Register};
 
 impl Invariants {
-    /// Highest op that clients know of. Commands sent from this moment on come after it.
+    /// The highest op that clients know of. Any command sent from now on must come after it.
     pub(crate) fn horizon(&self) -> u64 {
         self.answered
     }
@@ -32,7 +32,7 @@ impl Invariants {
         Ok(())
     }
 
-    /// A client received an answer.
+    /// Records that a client received an answer.
     pub(crate) fn heard(&mut self, answer: &[u8]) {
         self.answered = self.answered.max(Register::peek(answer).map_or(0, |state| state.op));
     }

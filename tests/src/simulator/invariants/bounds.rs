@@ -4,7 +4,7 @@ use rsm::{Output, limits};
 
 use super::{Check, Invariants, Violation};
 
-/// Largest number of messages per input: the whole window to each member, with a reserve.
+/// Maximum number of messages per input: a whole window to each member, plus some headroom.
 const SENDS_PER_INPUT: usize = 4 * rsm::MEMBERS_MAX * limits::WINDOW_ENTRIES;
 
 impl Invariants {

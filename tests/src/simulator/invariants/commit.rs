@@ -1,5 +1,5 @@
-//! An entry is committed only if a majority of the view's in-sync members holds it and the barrier
-//! durably. At most one run of one member commits in a view. Committed entries never change.
+//! An entry is committed only if a majority of the view's in-sync members durably hold both it and the barrier. At most
+//! one run of one member commits in a view. Committed entries never change.
 
 use rsm::{Entry, Identity, Payload, StateMachine, View, Viewstamp};
 
@@ -7,7 +7,7 @@ use super::{Check, Invariants, Run, Seen, Violation};
 use crate::simulator::trace::brief_view;
 
 impl Invariants {
-    /// A member reports a commit viewstamp. Checks it, and executes the entries that are new.
+    /// Checks a commit viewstamp that a member reported, and executes the newly committed entries.
     pub(crate) fn committed(&mut self, who: Identity, run: Run, entered: Option<&View>, commit: Viewstamp) -> Check {
         if commit.op <= self.ledger.top().op {
             if self.ledger.is_committed(commit) {

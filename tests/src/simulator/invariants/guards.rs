@@ -1,5 +1,5 @@
-//! In the mode `ring`, a member acknowledges only what its mirror's memory also holds, as long as
-//! that memory is the one named in the member's record.
+//! In `ring` mode, a member only acknowledges what is also in its mirror's memory, as long as that memory is the one
+//! identified in the member's record.
 
 use rsm::{Identity, Message};
 
@@ -7,8 +7,8 @@ use super::{Check, Invariants, Violation};
 use crate::simulator::image::Image;
 
 impl Invariants {
-    /// Checks an acknowledgement against the content of the mirror's memory. A mirror in a later view
-    /// is not checked, because it may have truncated the entries there.
+    /// Checks an acknowledgement against the contents of the mirror's memory. A mirror in a later view is not checked,
+    /// because it may have truncated those entries.
     pub(crate) fn is_guarded(&self, who: Identity, message: &Message, guard: &Image) -> Check {
         let Message::Ack { view, verified, .. } = message else { return Ok(()) };
         let counts = verified.view == *view;

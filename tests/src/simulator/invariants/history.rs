@@ -27,8 +27,7 @@ impl Invariants {
         })
     }
 
-    /// A snapshot in parts is the state at its op, even if other ops were executed between the
-    /// parts.
+    /// A snapshot taken in parts is the state at its op, even if other ops were executed between the parts.
     pub(crate) fn parted(&mut self, who: Identity, parted: Parted) -> Check {
         self.counters.add("snapshots overtaken by ops", parted.overtaken);
         parted.torn.map_or(Ok(()), |op| {
@@ -39,7 +38,7 @@ impl Invariants {
 
     /// A snapshot is a state of the common history.
     pub(crate) fn snapshot_is_history(&self, viewstamp: Viewstamp, state: &[u8]) -> Check {
-        // The snapshot of a witness is a mark without a state (S13).
+        // A witness's snapshot is just a mark, with no state (S13).
         if state.is_empty() && self.ledger.is_committed(viewstamp) {
             return Ok(());
         }

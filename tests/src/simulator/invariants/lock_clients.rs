@@ -1,5 +1,5 @@
-//! Duties of a client: it releases locks that other sessions wait for, and it flushes a lock that
-//! was used before it releases it.
+//! A client's obligations: it releases locks that other sessions are waiting for, and flushes a used lock before
+//! releasing it.
 
 use std::collections::BTreeMap;
 
@@ -8,22 +8,21 @@ use lock_protocol::{Command, FencingToken, LockName, Mode, Notice, Request, Sess
 
 use super::{Check, Invariants, Violation};
 
-/// Time in ns after a revoke arrived first with the answer to a keep-alive. Within this time, a
-/// notice must arrive or the client must attach the session again.
+/// If a revoke first arrives in the answer to a keep-alive, then within this many ns either a notice must arrive or the
+/// client must reattach the session.
 const CALLBACK_GRACE_NS: u64 = 200_000_000;
 
-/// Observations of one session.
+/// What the checks have observed of one session.
 #[derive(Debug)]
 pub(crate) struct Conduct {
     flushes: bool,
     limits: CacheLimits,
-    /// Grants that were used since their last flush, and whether exclusively. A reader has nothing
-    /// to flush before others read.
+    /// Grants that have been used since their last flush, and whether exclusively. A reader has nothing to flush before
+    /// others read.
     unflushed: BTreeMap<LockName, (FencingToken, bool)>,
-    /// Grants that a revoke asked to release completely, with the number of local users that were
-    /// served since then.
+    /// Grants that a revoke asked to release completely, with the number of local users served since then.
     wanted: BTreeMap<(LockName, FencingToken), u32>,
-    /// Boot time in ns at which the client must attach the session again.
+    /// The boot-clock time in ns by which the client must reattach the session.
     dead_callback_ns: Option<u64>,
 }
 
@@ -34,7 +33,7 @@ pub(crate) enum Owed {
     Return(LockName),
     /// The lock stays cached, because the notice concerns an earlier grant.
     Nothing(LockName),
-    /// The client gives the lock up as soon as it can, because of a revoke or a forced release.
+    /// The client gives up the lock as soon as it can, because of a revoke or a forced release.
     Yield { name: LockName, is_revoked: bool },
 }
 
@@ -45,14 +44,14 @@ impl Conduct {
         Conduct { flushes, limits, unflushed, wanted, dead_callback_ns: None }
     }
 
-    /// Whether the client may release a cached lock for its own reasons: too many locks, or not
-    /// used for too long.
+    /// Whether the client may evict a cached lock on its own, because it has too many locks or this one has been idle
+    /// too long.
     fn may_evict(&self, lock_count: usize, last_used_ns: u64, now_ns: u64) -> bool {
         lock_count > self.limits.locks || now_ns.saturating_sub(last_used_ns) > self.limits.idle_ns
     }
 
-    /// A local user got the lock. Once other sessions want it, only a limited number of waiting
-    /// local users may come first.
+    /// Records that a local user acquired the lock. Once other sessions want it, only a limited number of waiting local
+    /// users may go first.
     pub(crate) fn served(&mut self, name: &LockName, grant: GuardKey) -> Check {
         if self.flushes {
             let before = self.unflushed.get(name).is_some_and(|(token, writes)| *token == grant.token && *writes);
@@ -67,7 +66,7 @@ impl Conduct {
         Ok(())
     }
 
-    /// An answer to a keep-alive has listed all notices. A revoke that it does not repeat has ended.
+    /// Handles a keep-alive answer that lists all notices. Any revoke that it does not repeat is over.
     pub(crate) fn has_only(&mut self, notices: &[Notice]) {
         self.wanted.retain(|(wanted, of), _| {
             notices.iter().any(|it| matches!(it, Notice::Revoke { name, token, .. } if (name, token) == (wanted, of)))
@@ -80,8 +79,8 @@ impl Conduct {
         }
     }
 
-    /// Requests leave the client. It must not release a lock that was used and not flushed, unless
-    /// an operator took the lock.
+    /// Checks the requests that the client sends. It must not release a lock that was used but not flushed, unless an
+    /// operator took the lock away.
     pub(crate) fn submits(&mut self, session: &SimulatedClient, submission: &Submission) -> Check {
         for request in &submission.requests {
             let (Command::Release { name, token, .. } | Command::Downgrade { name, token }) = &request.command else {
@@ -95,14 +94,14 @@ impl Conduct {
                 let detail = format!("session {}: {:?}", session.id(), request.command);
                 return Err(Violation::new("used locks are flushed before their release", detail));
             }
-            // The client may forget the forced end, and answer a late revoke with another release.
+            // The client may forget the forced release, and answer a late revoke with another release.
             if is_forced {
                 self.flushed(name, *token);
             }
             if is_release {
                 self.wanted.remove(&(name.clone(), *token));
             }
-            // The request names a later grant. So an upgrade has ended the shared one, which needs no flush.
+            // The request refers to a later grant, so an upgrade has ended the shared one, which needs no flush.
             if self.unflushed.get(name).is_some_and(|(used, writes)| used < token && !writes) {
                 self.unflushed.remove(name);
             }
@@ -110,17 +109,17 @@ impl Conduct {
         Ok(())
     }
 
-    /// The client has left the connection, or a notice has arrived.
+    /// Called when the client leaves the connection or a notice arrives.
     pub(crate) fn callback_is_alive(&mut self) {
         self.dead_callback_ns = None;
     }
 
-    /// The client attaches the session. Returns whether it had to, because a notice was missing.
+    /// Called when the client attaches the session. Returns whether it had to because a notice was missing.
     pub(crate) fn attaches(&mut self) -> bool {
         self.dead_callback_ns.take().is_some()
     }
 
-    /// Time has passed. Everything that was due must be done.
+    /// Checks that everything due by this time has been done.
     pub(crate) fn at_time(&self, clocks: Clocks) -> Check {
         if self.dead_callback_ns.is_some_and(|dead_ns| clocks.boot_ns >= dead_ns) {
             let detail = format!("a revoke came with a keep-alive {CALLBACK_GRACE_NS} ns ago");
@@ -131,8 +130,8 @@ impl Conduct {
 }
 
 impl Invariants {
-    /// A request for a lock set ends the earlier grants of these locks. So the client must have flushed
-    /// them before, except for a grant that this request has already brought.
+    /// Requesting a lock set ends any earlier grants of its locks, so the client must have flushed them first. The
+    /// exception is a grant that this same request has already produced.
     pub(crate) fn sets_are_of_what_was_given_back(
         &self,
         session: &SimulatedClient,
@@ -173,7 +172,7 @@ impl Invariants {
                 conduct.wanted.entry((name.clone(), *token)).or_default();
             }
             let about = notices.iter().filter(|other| other.name() == Some(name));
-            // Whether the lock is idle, whether the client knows no grant of it, and when it was last used.
+            // Whether the lock is idle, whether the client knows of no grant for it, and when it was last used.
             let lock = session.look(name, |lock| (lock.is_idle(), lock.is_unknown(), lock.last_used_ns()));
             owed.extend(match lock {
                 Some((true, _, last_used_ns)) => {
@@ -193,8 +192,8 @@ impl Invariants {
         owed
     }
 
-    /// Whether the notice may concern the grant that the client knows. The client may still know a
-    /// grant that an operator ended.
+    /// Whether the notice may concern the grant that the client knows about, which could be one that an operator has
+    /// already ended.
     fn is_about(&self, session: SessionId, notice: &Notice) -> bool {
         let own = notice.name().and_then(|name| self.locks.held_grants.of(session, name));
         match notice {
@@ -204,8 +203,8 @@ impl Invariants {
     }
 }
 
-/// Checks the duties after the client received the notices. `kept_alive_ns` is the boot time if
-/// they came with the answer to a keep-alive, and `None` if they came as notices.
+/// Checks the client's obligations after it has received the notices. `kept_alive_ns` is the boot-clock time if they
+/// arrived in the answer to a keep-alive, and `None` if they arrived as notices.
 pub(crate) fn is_paid(
     session: &SimulatedClient,
     conduct: &mut Conduct,
@@ -237,7 +236,7 @@ pub(crate) fn is_paid(
     Ok(())
 }
 
-/// The newest grant of that lock which the client knows to have been ended by force.
+/// The newest grant of that lock that the client knows was released by force.
 fn forced(session: &SimulatedClient, name: &LockName) -> FencingToken {
     session.look(name, CachedLock::forced).unwrap_or(FencingToken(0))
 }

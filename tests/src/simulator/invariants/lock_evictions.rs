@@ -1,7 +1,7 @@
-//! Checks the sessions that an operator has ended, and the acquires that the access rules have withdrawn:
+//! Checks sessions that an operator has evicted, and acquires that the access rules have withdrawn:
 //!
-//! - An evicted session keeps its locks, permits and recoveries until its lease ends, and gets no new ones.
-//! - A withdrawal removes an acquire from its queues. If the acquire was granted before, the grant stays.
+//! - An evicted session keeps its locks, permits and recoveries until its lease expires, and is given no new ones.
+//! - A withdrawal removes an acquire from its queues. If the acquire has already been granted, the grant stands.
 
 use lock_protocol::{Evicted, Outcome, Published, Request, SessionId};
 use lock_server::machine::{Op, Reply};
@@ -12,8 +12,8 @@ use super::{Check, Invariants, Violation, ensure};
 const KEEPS: &str = "an evicted session keeps what it has until its lease ends";
 
 impl Invariants {
-    /// Checks the answer to an `Evict`. One op ends a limited number of waits. Simulated sessions stay below
-    /// that limit, so this check expects all their waits to end.
+    /// Checks the answer to an `Evict`. One op can only end a limited number of waits, but simulated sessions stay
+    /// below that limit, so this check expects all their waits to end.
     pub(super) fn evicted(&mut self, seen: &Seen<'_>, session: SessionId, now: bool, answer: Evicted) -> Check {
         let truth = &mut self.locks;
         let detail = || format!("op {}: session {session}, now {now}: {answer:?}", seen.op);
@@ -32,8 +32,8 @@ impl Invariants {
                 let holds = truth.held_grants.held.values().any(|holders| holders.contains_key(&session));
                 let mut turns =
                     truth.retained.dead.values().filter(|dead| !dead.locks.is_empty()).filter_map(|dead| dead.turn);
-                // A session that was evicted earlier may have lost its recovery. No effect reports that until
-                // another session gets the recovery, so `turns` can be outdated for it.
+                // A session that was evicted earlier may have lost its recovery. No effect reports that until the
+                // recovery is assigned to another session, so its entry in `turns` may be stale.
                 let recovers = turns.any(|(to, _)| to == session) && !truth.evicted.contains(&session);
                 ensure(!(holds || recovers || truth.permits.has_holder(session)), KEEPS, detail)?;
             }
@@ -47,7 +47,7 @@ impl Invariants {
         Ok(())
     }
 
-    /// Checks that requests and renewals of an evicted session fail, and that only a tick or an operator ends it.
+    /// Checks that an evicted session's requests and renewals fail, and that only a tick or an operator ends it.
     pub(super) fn evicted_are_not_served(&self, seen: &Seen<'_>, op: &Op, reply: &Reply) -> Check {
         let evicted = &self.locks.evicted;
         let detail = || format!("op {}: {op:?} is answered {reply:?}", seen.op);
@@ -66,7 +66,7 @@ impl Invariants {
         ensure(may_end || evicted.iter().all(|session| seen.machine.lives(*session)), KEEPS, detail)
     }
 
-    /// Checks that the session that gets a lock, a permit or a recovery is not evicted.
+    /// Checks that a session chosen for a lock, a permit or a recovery has not been evicted.
     pub(super) fn chosen_is_not_evicted(&self, session: SessionId, what: &str) -> Check {
         let detail = || format!("session {session} gets {what}");
         ensure(!self.locks.evicted.contains(&session), "an evicted session is never chosen", detail)

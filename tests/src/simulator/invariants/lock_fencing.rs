@@ -1,12 +1,12 @@
-//! A protected resource never accepts a write of an older grant after one of a newer grant. It
-//! refuses only writes of ended grants.
+//! A protected resource never accepts a write from an older grant after one from a newer grant, and only rejects writes
+//! from grants that have ended.
 
 use lock_protocol::{FencingToken, LockName, Query, QueryAnswer, SessionId};
 
 use super::{Check, Invariants, Violation};
 
 impl Invariants {
-    /// The resource refused a token, so its grant must have ended.
+    /// The resource rejected a token, so its grant must have ended.
     pub(crate) fn refused_token(&self, session: SessionId, name: &LockName, token: FencingToken) -> Check {
         let Some(machine) = self.ledger.reference().locks() else { return Ok(()) };
         let QueryAnswer::Inspect(entry) = machine.on_read(&Query::Inspect { name: name.clone() }) else {

@@ -1,7 +1,7 @@
-//! A simple table of who holds each lock: what ends a grant, and what does not.
+//! A simple table of who holds each lock, which checks what ends a grant and what does not.
 //!
-//! The table does not use the state of the lock table. It is derived from requests and their
-//! answers. So the checks also notice if the lock table is wrong on all members alike.
+//! The table is derived from requests and their answers rather than from the lock table's state, so the checks also
+//! notice if the lock table is wrong in the same way on all members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,19 +21,18 @@ pub(super) struct HeldGrant {
     pub(super) token: FencingToken,
     pub(super) mode: Mode,
     pub(super) acquire: RequestNumber,
-    /// An operator took the lock by force. It stays blocked until service time reaches this value,
-    /// in µs.
+    /// Set if an operator released the lock by force. It stays blocked until service time reaches this value, in µs.
     pub(super) withheld_until_us: Option<u64>,
 }
 
 /// All grants, as derived from requests and answers.
 #[derive(Debug, Default)]
 pub(crate) struct HeldGrants {
-    /// Locks of living sessions.
+    /// The locks held by live sessions.
     pub(super) held: BTreeMap<LockName, BTreeMap<SessionId, HeldGrant>>,
-    /// Grants ended by force that the holder has not confirmed.
+    /// Forced releases that the holder has not confirmed.
     pub(super) unconfirmed: BTreeMap<(SessionId, LockName), (FencingToken, RequestNumber)>,
-    /// Grants ended by force without waiting for the holder. Its guards may look valid for a while.
+    /// Grants released by force without waiting for the holder, whose guards may appear valid for a while longer.
     voided: BTreeSet<(SessionId, LockName, FencingToken)>,
     /// Sessions that were evicted without waiting. All their grants count as voided.
     pub(super) voided_sessions: BTreeSet<SessionId>,
@@ -46,7 +45,7 @@ impl HeldGrants {
         self.held.get(name)?.get(&session)
     }
 
-    /// Exclusive locks of a session.
+    /// A session's exclusive locks.
     pub(super) fn exclusive_of(&self, session: SessionId) -> BTreeMap<LockName, HeldGrant> {
         let held = self.held.iter().filter_map(|(name, holders)| Some((name, holders.get(&session)?)));
         let exclusive = held.filter(|(_, held_grant)| held_grant.mode == Mode::Exclusive);
@@ -62,20 +61,20 @@ impl HeldGrants {
         }
     }
 
-    /// The session states that it does not hold this lock.
+    /// Records that the session says it does not hold this lock.
     pub(super) fn is_let_go(&mut self, session: SessionId, name: &LockName) {
         self.remove(session, name);
         self.unconfirmed.remove(&(session, name.clone()));
     }
 
-    /// All locks of a session end with it.
+    /// A session's locks all end with it.
     pub(super) fn session_ended(&mut self, session: SessionId) {
         self.held.values_mut().for_each(|holders| holders.retain(|of, _| *of != session));
         self.held.retain(|_, holders| !holders.is_empty());
         self.unconfirmed.retain(|(of, _), _| *of != session);
     }
 
-    /// Unblocks locks whose time is over, at a sweep.
+    /// During a sweep, unblocks the locks whose time is up.
     fn end_withholding(&mut self, time_us: u64) {
         for holders in self.held.values_mut() {
             holders.retain(|_, held_grant| held_grant.withheld_until_us.is_none_or(|until_us| until_us > time_us));
@@ -95,8 +94,7 @@ impl HeldGrants {
 }
 
 impl Invariants {
-    /// A release ends exactly the grant that it names, and so does an upgrade. A cancelled acquire
-    /// holds nothing.
+    /// A release ends exactly the grant that it refers to, and so does an upgrade. A cancelled acquire holds nothing.
     pub(super) fn gives_back(
         &mut self,
         seen: &Seen<'_>,
@@ -182,7 +180,7 @@ impl Invariants {
         Ok(())
     }
 
-    /// A forced release ends exactly the grants that it names.
+    /// A forced release ends exactly the grants that it refers to.
     pub(super) fn forced(&mut self, seen: &Seen<'_>, force: &ForceRelease, ended: &[ForcedGrant]) -> Check {
         let ForceRelease { name, token, now } = force;
         let time_us = seen.machine.service_time_us();
@@ -212,7 +210,7 @@ impl Invariants {
         Ok(())
     }
 
-    /// A renewed session learns of each of its forced releases until it confirms them.
+    /// On every renewal, a session is told about each of its forced releases until it confirms them.
     pub(super) fn forces_are_reported(
         &self,
         keep_alives: &[(SessionId, RequestNumber)],
@@ -249,7 +247,7 @@ impl Invariants {
         self.locks.held_grants.end_withholding(time_us);
     }
 
-    /// A revoke names a grant that its session holds.
+    /// A revoke refers to a grant that its session holds.
     pub(super) fn revokes_name_grants(&self, seen: &Seen<'_>) -> Check {
         for effect in &seen.effects {
             let Effect::Revoke { revoke, .. } = effect else { continue };
@@ -266,7 +264,7 @@ impl Invariants {
     }
 }
 
-/// Largest amount in µs that a tick adds to service time if this is the shortest lease.
+/// The most that a tick can add to service time if this is the shortest lease, in µs.
 pub(super) fn cap_us(lease_us: u64) -> u64 {
     2 * tick_interval(Duration::from_micros(lease_us)).as_micros() as u64
 }

@@ -1,9 +1,9 @@
-//! An invalid guard stays invalid. A guard with an outage grace is valid again only if its grant has never
-//! ended (C14).
+//! An invalid guard stays invalid, except that a guard with a grace period can become valid again if its grant has
+//! never ended (C14).
 //!
-//! An eviction counts as that end. An operator can end a grant while the answer to a renewal is on its
-//! way. So the exact rule is that the renewal was sent before that end. The guard is then valid for
-//! less than one lease after the end.
+//! An eviction counts as ending the grant. An operator can end a grant while the answer to a renewal is in flight, so
+//! the exact rule is that the renewal was sent before the grant ended. The guard then stays valid for less than one
+//! lease after that.
 
 use lock_client::cores::SimulatedClient;
 
@@ -16,12 +16,12 @@ use crate::simulator::world::World;
 pub(crate) struct Sight {
     is_suspended: bool,
     is_lost: bool,
-    /// True time at which the log has ended the grant, µs.
+    /// The true time at which the log ended the grant, in µs.
     ended_at: Option<u64>,
 }
 
 impl World {
-    /// Notes which grants the ops that have just been committed have ended.
+    /// Records which grants were ended by the newly committed ops.
     pub(super) fn note_ended_grants(&mut self) {
         for client in self.locks.clients.iter_mut().filter(|_| self.plan.locks.has_graces) {
             let Some(session) = client.session() else { continue };

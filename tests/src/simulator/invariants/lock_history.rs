@@ -1,9 +1,8 @@
 //! The histories of all clients' guards are linearizable.
 //!
-//! The history is recorded from outside: the simulator looks at a client's guards after each of its
-//! steps. A guard existed for certain between the first and the last moment at which it was seen
-//! valid. It ended between that last moment and the first one at which it was missing. The checker
-//! judges the whole history at the end of the run.
+//! The history is recorded from the outside: the simulator inspects a client's guards after each of its steps. A guard
+//! certainly existed between the first and last times it was seen valid, and it ended between that last time and the
+//! first time it was missing. The checker verifies the whole history at the end of the run.
 
 use lock_client::cores::GuardKey;
 use lock_protocol::{LockName, SessionId};
@@ -12,7 +11,7 @@ use super::{Check, Violation};
 use crate::linearizability::locks::{Action, Answer, History, Operation, View, check};
 use crate::simulator::world::World;
 
-/// The history, and the guards that exist at present.
+/// The history, and the guards that currently exist.
 #[derive(Debug, Default)]
 pub(crate) struct LockHistory {
     history: History,
@@ -33,7 +32,7 @@ struct Guard {
 }
 
 impl LockHistory {
-    /// Records whether a user with a lock may use it now.
+    /// Records whether a user that holds a lock may use it now.
     fn sees(
         &mut self,
         now: u64,
@@ -72,15 +71,14 @@ impl LockHistory {
         }
     }
 
-    /// Records guards that disappeared. If the service ended them by force, they may have
-    /// overlapped with others.
+    /// Records guards that have disappeared. If they were released by force, they may have overlapped with others.
     fn note_gone(&mut self, now: u64, client: usize, is_forced: impl Fn(&Guard) -> bool) {
         let LockHistory { history, guards } = self;
         for guard in guards.extract_if(.., |guard| guard.client == client && !guard.is_there) {
             let token = guard.grant.token.0;
             let session = guard.session.0;
-            // A forced release need not wait for the holder. So the holder's guard may have looked valid at the
-            // same time as the guard of the next holder.
+            // A forced release need not wait for the holder, so the holder's guard may have appeared valid at the same
+            // time as the next holder's.
             if is_forced(&guard) {
                 let action = Action::ForceRelease { token, now: true };
                 let force = Operation { session: 0, action, called: guard.first_valid, returned: None };
@@ -95,7 +93,7 @@ impl LockHistory {
 }
 
 impl World {
-    /// Records the guards of a client after one of its steps.
+    /// Records a client's guards after one of its steps.
     pub(crate) fn look_at_guards(&mut self, client: usize) {
         let now = self.now;
         let it = &self.locks.clients[client];
@@ -114,9 +112,9 @@ impl World {
         seen.note_gone(now, client, |guard| held_grants.is_voided(guard.session, &guard.name, guard.grant.token));
     }
 
-    /// The service ended a session.
+    /// Records that the service ended a session.
     pub(super) fn session_is_history(&mut self, session: SessionId) {
-        // The client of such a session can still begin guards from its cache.
+        // Such a session's client can still create guards from its cache.
         if self.invariants.locks.held_grants.voided_sessions.contains(&session) {
             return;
         }
@@ -137,7 +135,7 @@ impl World {
         self.invariants.counters.add("guards from tickets", guards as u64);
     }
 
-    /// Judges the history at the end of the run.
+    /// Checks the history at the end of the run.
     pub(crate) fn judge_lock_history(&mut self) -> Check {
         self.record_tickets();
         let LockHistory { history, guards } = &self.invariants.locks.history;
@@ -162,8 +160,8 @@ mod tests {
 
     use super::*;
 
-    /// Two clients hold the lock in turn. The first one's guard is seen valid until `first_until`,
-    /// the second one's from 20 on.
+    /// Two clients hold the lock in turn. The first one's guard is seen valid until `first_until`, and the second one's
+    /// from time 20.
     fn judge(first_until: u64, tokens: [u64; 2], is_forced: bool) -> bool {
         let name = LockName::new("a").expect("a name");
         let mut seen = LockHistory::default();

@@ -1,5 +1,5 @@
-//! A lock has one exclusive holder or several shared ones. This holds in the lock table, and for
-//! the clients' valid guards in true time. No guard is valid after the end of its session.
+//! A lock has either one exclusive holder or several shared ones. This holds both in the lock table and for the
+//! clients' valid guards in true time. No guard is valid after its session has ended.
 
 use lock_client::cores::GuardKey;
 use lock_protocol::{LockName, Mode, Query, QueryAnswer, SessionId};
@@ -23,9 +23,8 @@ impl Invariants {
 }
 
 impl World {
-    /// Guards of a lock that are valid now by their own client's clock, as (client, user, grant).
-    /// Grants that an operator ended without waiting are excluded: only the fencing token protects
-    /// the resource then.
+    /// The guards of a lock that are currently valid by their own client's clock, as (client, user, grant). Grants that
+    /// an operator ended without waiting are excluded, because then only the fencing token protects the resource.
     fn valid_guards<'a>(&'a self, name: &'a LockName) -> impl Iterator<Item = (usize, usize, GuardKey)> + 'a {
         self.locks.clients.iter().enumerate().flat_map(move |(client, it)| {
             let clocks = it.clock.read(self.now);
@@ -40,8 +39,8 @@ impl World {
         })
     }
 
-    /// Checks that an exclusive guard is alone. Call this whenever a guard begins or may have
-    /// become valid.
+    /// Checks that an exclusive guard is the only guard. Call this whenever a guard is created or may have become
+    /// valid.
     pub(crate) fn check_guards(&self, name: &LockName) -> Check {
         let mut exclusive = None;
         let mut count = 0;
@@ -59,13 +58,13 @@ impl World {
         Ok(())
     }
 
-    /// The same check for all locks of a client.
+    /// The same check for all of a client's locks.
     pub(crate) fn check_guards_of(&self, client: usize) -> Check {
         let mut held = self.locks.clients[client].users.iter().flat_map(User::guards);
         held.try_for_each(|(name, _)| self.check_guards(name))
     }
 
-    /// Checks that no guard is valid whose session has just ended in the log.
+    /// Checks that sessions that have just ended in the log have no valid guards.
     pub(crate) fn check_ended_sessions(&mut self) -> Check {
         self.note_ended_grants();
         for session in std::mem::take(&mut self.invariants.locks.ended) {

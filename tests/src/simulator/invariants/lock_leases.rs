@@ -1,10 +1,9 @@
-//! A session lives exactly as long as its lease in service time. The client's lease ends before the
-//! service could end the session.
+//! A session lives exactly as long as its lease in service time. The client's lease expires before the service could
+//! end the session.
 //!
-//! The second rule is checked whenever a client receives an answer. The lease that the client then
-//! assumes must end, in true time, before service time can reach the deadline. Service time
-//! advances at most as fast as the fastest clock, counted from the last tick, so that moment is
-//! known.
+//! The second rule is checked whenever a client receives an answer. The lease that the client then assumes must expire,
+//! in true time, before service time can reach the deadline. That moment is known, because since the last tick service
+//! time has advanced no faster than the fastest clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -29,7 +28,7 @@ struct Lease {
     deadline_us: u64,
 }
 
-/// The leases of all living sessions, and service time.
+/// The leases of all live sessions, and service time.
 #[derive(Debug, Default)]
 pub(crate) struct Leases {
     of: BTreeMap<SessionId, Lease>,
@@ -54,8 +53,8 @@ impl Leases {
 }
 
 impl Invariants {
-    /// Service time advanced by at most what a tick may add. Exactly the expired sessions ended.
-    /// The other sessions that asked were renewed.
+    /// Checks that service time advanced by no more than a tick may add, that exactly the expired sessions ended, and
+    /// that all other sessions that asked were renewed.
     pub(super) fn leases_at_tick(
         &mut self,
         seen: &Seen<'_>,
@@ -93,7 +92,7 @@ impl Invariants {
         Ok(())
     }
 
-    /// A tick has added this time. No session loses more than its own cap.
+    /// Accounts for the time that a tick added. No session loses more than its own cap.
     fn postpone(&mut self, added_us: u64) {
         let LockTruth { leases, held_grants, permits, retained, .. } = &mut self.locks;
         let excess_us = |lease_us| added_us.saturating_sub(cap_us(lease_us));
@@ -111,15 +110,15 @@ impl Invariants {
 }
 
 impl World {
-    /// A client received a lease. It must not rely on the lease after the earliest moment at which the
-    /// service can end it.
+    /// Checks a lease that a client has received. The client must not rely on it beyond the earliest moment at which
+    /// the service could end it.
     pub(crate) fn check_lease_of(&self, client: usize) -> Check {
         let it = &self.locks.clients[client];
         let Some(opened) = it.opened() else { return Ok(()) };
         self.check_lease(client, opened.session.id(), opened.session.lease_left(it.clock.read(self.now)))
     }
 
-    /// The same for any session of the client, whose lease is in force for the time `left`.
+    /// The same check for any of the client's sessions, whose lease has `left` remaining.
     pub(crate) fn check_lease(&self, client: usize, session: SessionId, left: Duration) -> Check {
         let it = &self.locks.clients[client];
         let clocks = it.clock.read(self.now);

@@ -1,4 +1,4 @@
-//! Waiters get a lock in the order in which their requests stand in the log.
+//! Waiters are granted a lock in the order in which their requests appear in the log.
 
 use lock_protocol::Mode;
 
@@ -6,9 +6,8 @@ use super::lock_truth::Granted;
 use super::{Check, Invariants, Violation};
 
 impl Invariants {
-    /// No session gets a lock while an earlier living one still waits for it. Several shared
-    /// requests may be granted together. A shared lock set that also waits for other locks blocks
-    /// only exclusive requests.
+    /// No session is granted a lock while an earlier live session is still waiting for it. Several shared requests may
+    /// be granted together. A shared lock set that is also waiting for other locks only blocks exclusive requests.
     pub(super) fn in_order_of_arrival(&mut self, granted: &[Granted]) -> Check {
         for grant in granted {
             let Some(queue) = self.locks.queues.get(&grant.name) else { continue };

@@ -1,6 +1,6 @@
 //! Permits stay within their limit and are granted in order.
 //!
-//! The notes are derived from requests and their answers, not from the state of the lock table.
+//! The records here are derived from requests and their answers, not from the lock table's state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,30 +19,30 @@ use crate::simulator::world::World;
 /// A session and the number of its acquire.
 type Acquire = (SessionId, RequestNumber);
 
-/// A permit that waits or counts against the limit.
+/// A permit that is waiting or counts against the limit.
 #[derive(Clone, Debug)]
 struct Permit {
     acquire: Acquire,
     name: LockName,
     size: PermitSize,
     slot: Option<u32>,
-    /// It was taken by force, and counts until this service time, µs.
+    /// Set if it was released by force. It still counts until this service time, in µs.
     blocked_until_us: Option<u64>,
 }
 
-/// What the checks remember of permits.
+/// What the checks remember about permits.
 #[derive(Debug, Default)]
 pub(crate) struct PermitTruth {
-    /// The permits of living sessions, by the op that asked for them.
+    /// The permits of live sessions, keyed by the op that requested them.
     permits: BTreeMap<FencingToken, Permit>,
     executed: BTreeSet<Acquire>,
     released: BTreeSet<Acquire>,
-    /// Permits that were taken by force without waiting for the holder.
+    /// Permits that were released by force without waiting for the holder.
     voided: BTreeSet<FencingToken>,
 }
 
 impl PermitTruth {
-    /// Whether no living session holds a permit or waits for one.
+    /// Whether no live session holds or is waiting for a permit.
     pub(crate) fn is_empty(&self) -> bool {
         self.permits.is_empty()
     }
@@ -51,7 +51,7 @@ impl PermitTruth {
         self.permits.retain(|_, permit| permit.acquire.0 != session);
     }
 
-    /// Number of a session's permits that wait, are held, or are not confirmed after a forced release.
+    /// The number of a session's permits that are waiting, held, or unconfirmed after a forced release.
     pub(super) fn count_of(&self, session: SessionId) -> usize {
         let own = self.executed.range((session, RequestNumber(0))..=(session, RequestNumber(u64::MAX)));
         own.filter(|acquire| !self.released.contains(acquire)).count()
@@ -74,7 +74,7 @@ impl PermitTruth {
         self.voided.extend(self.permits.iter().filter(|(_, it)| it.acquire.0 == session).map(|(token, _)| *token));
     }
 
-    /// The end of each blocked permit, with its session.
+    /// When each blocked permit is unblocked, with its session.
     pub(super) fn blocked_ends(&mut self) -> impl Iterator<Item = (SessionId, &mut u64)> {
         self.permits.values_mut().filter_map(|permit| Some((permit.acquire.0, permit.blocked_until_us.as_mut()?)))
     }
@@ -119,7 +119,7 @@ impl Invariants {
         Ok(())
     }
 
-    /// Checks the grants to waiters. Call it after the ends of this op are noted.
+    /// Checks the grants to waiters. Call this after recording what the op ended.
     pub(super) fn permits_granted(&mut self, seen: &Seen<'_>) -> Check {
         for effect in &seen.effects {
             if let Effect::Permit { session, notice: Notice::PermitGranted { acquire, token, slot } } = *effect {
@@ -174,8 +174,8 @@ impl Invariants {
 }
 
 impl World {
-    /// A permit on which a job relies counts against the limit. The job relies on it while it is valid,
-    /// and for the time that it has reported. So the jobs never exceed the limit in true time.
+    /// A permit counts against the limit for as long as a job relies on it, which is while it is valid and for the
+    /// validity that it has reported. The jobs therefore never exceed the limit in true time.
     pub(crate) fn check_permits(&self) -> Check {
         let truth = &self.invariants.locks.permits;
         for (client, permit, promised_until) in self.held_permits() {

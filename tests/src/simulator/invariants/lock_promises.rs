@@ -1,6 +1,6 @@
-//! The time that a guard reports with `valid_for` is a promise. While the user keeps the guard and
-//! that time has not passed, no conflicting grant or guard begins. This also holds if the guard has
-//! become invalid, for example after a step of the wall clock.
+//! The time that a guard reports with `valid_for` is a guarantee: no conflicting grant or guard begins until that time
+//! has passed or the user has dropped the guard. This holds even if the guard has become invalid, for example after a
+//! wall-clock step.
 
 use lock_protocol::{LockName, Mode};
 
@@ -11,7 +11,7 @@ use crate::simulator::world::World;
 const PROMISE_IS_KEPT: &str = "a reported validity is kept";
 
 impl World {
-    /// Checks the promises against the grants of the ops that have just been committed.
+    /// Checks the guarantees against the grants made by the newly committed ops.
     pub(crate) fn check_new_grants(&mut self) -> Check {
         for grant in std::mem::take(&mut self.invariants.locks.new_grants) {
             // A session that upgrades its own grant also has the earlier one.
@@ -23,7 +23,7 @@ impl World {
         Ok(())
     }
 
-    /// Checks the promises against the guards that a user has just got.
+    /// Checks the guarantees against the guards that a user has just received.
     pub(crate) fn check_new_guards(&self, client: usize, user: usize) -> Check {
         let it = &self.locks.clients[client];
         let Some(opened) = it.opened() else { return Ok(()) };
@@ -39,9 +39,8 @@ impl World {
         Ok(())
     }
 
-    /// Describes a promise that conflicts with a use of the lock in this mode. `is_own` excludes users
-    /// by their client and their number. An operator who takes a lock without waiting ends its
-    /// promises.
+    /// Describes a guarantee that conflicts with acquiring the lock in this mode. `is_own` excludes users by client and
+    /// user number. A forced release that does not wait voids the lock's guarantees.
     fn promise_against(&self, name: &LockName, mode: Mode, is_own: impl Fn(usize, usize) -> bool) -> Option<String> {
         for (client, it) in self.locks.clients.iter().enumerate() {
             let Some(session) = it.session() else { continue };

@@ -1,4 +1,4 @@
-//! A client says that a lock is in use exactly if one of its users has a valid guard that conflicts (L45).
+//! A client reports a lock as in use if and only if one of its users has a valid, conflicting guard (L45).
 
 use lock_client::cores::SimulatedClient;
 use lock_protocol::{Mode, Question};
@@ -7,7 +7,7 @@ use super::{Check, Violation};
 use crate::simulator::workload::locks::users::User;
 use crate::simulator::world::World;
 
-/// A question recalls a cached lock's loan, so most steps must go without one.
+/// Asking recalls a cached lock's loan, so most steps must not ask.
 const EVENTS_PER_QUESTION: u64 = 7;
 
 impl World {
@@ -16,7 +16,7 @@ impl World {
         if !self.events.is_multiple_of(EVENTS_PER_QUESTION) {
             return Ok(());
         }
-        // Without random numbers, the questions leave the rest of a seed's run as it is.
+        // The questions draw no random numbers, so they leave the rest of a seed's run unchanged.
         let number = self.events / EVENTS_PER_QUESTION;
         let mode = if number.is_multiple_of(2) { Mode::Shared } else { Mode::Exclusive };
         let name = self.locks.names[(number / 2) as usize % self.locks.names.len()].clone();
@@ -26,7 +26,7 @@ impl World {
         let guards = it.users.iter().flat_map(User::guards);
         let rivals = guards.filter(|(of, key)| **of == name && !key.mode.is_compatible_with(mode));
         let keys: Vec<_> = rivals.map(|(_, key)| key).collect();
-        // A set can learn of its grant one lock at a time, and its user gets the guards only after the last one.
+        // A set can learn of its grant one lock at a time, but its user only receives the guards after the last one.
         let may_have_part_of_set = it.users.iter().any(User::waits_for_set);
         let Some(opened) = it.opened_mut() else { return Ok(()) };
         let session: &mut SimulatedClient = &mut opened.session;

@@ -1,6 +1,6 @@
-//! An op takes nothing that brings its owner above the quota, and a quota refuses only what does not fit.
+//! No op takes its owner over quota, and a quota only rejects what does not fit.
 //!
-//! These checks use the counts of the lock table. A recount at each tick shows that the counts are right.
+//! These checks use the lock table's counts, which are verified by a recount at each tick.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,21 +10,21 @@ use lock_server::machine::{Op, Reply};
 use super::lock_truth::Seen;
 use super::{Check, Invariants, ensure};
 
-/// Lock entries of a place in a queue, and of a permit.
+/// Lock entries charged for a place in a queue, and for a permit.
 const PLACE_ENTRIES: u64 = 4;
-/// Lock entries of a parked lock.
+/// Lock entries charged for a parked lock.
 const PARKED_ENTRIES: u64 = 8;
-/// Lock entries of a short value.
+/// Lock entries charged for a short value.
 const VALUE_ENTRIES: u64 = 2;
 
-/// The owners and their use.
+/// The owners and their usage.
 #[derive(Debug, Default)]
 pub(super) struct Quotas {
-    /// Owner of each session that has one, also after its end.
+    /// The owner of each session that has one, including sessions that have ended.
     pub(super) owners: BTreeMap<SessionId, String>,
-    /// Use of each owner after the previous op.
+    /// Each owner's usage after the previous op.
     used: BTreeMap<String, Amounts<u64>>,
-    /// Requests that a quota has refused. A repetition gets the same answer.
+    /// Requests that a quota has rejected. A retry gets the same answer.
     refused: BTreeSet<(SessionId, RequestNumber)>,
 }
 
@@ -33,16 +33,16 @@ struct Demand<'a> {
     owner: &'a str,
     resource: fn(&Amounts<u64>) -> u64,
     quota: u64,
-    /// Most units that the op can need. 0 for a repetition or a release.
+    /// The most units that the op can need, which is 0 for a retry or a release.
     needs: u64,
     /// Units that it may take beyond the quota.
     extra: u64,
-    /// Name of the counter, if the quota has refused it.
+    /// The name of the counter, if the quota rejected the op.
     refusal: Option<&'static str>,
 }
 
 impl Invariants {
-    /// Call this before the other checks have noted the op.
+    /// Call this before the other checks record the op.
     pub(super) fn quotas_hold(&mut self, seen: &Seen<'_>, op: &Op, reply: &Reply) -> Check {
         let quotas = &mut self.locks.quotas;
         if let (Op::OpenAs { owner, .. }, Reply::Opened(opened)) = (op, reply) {
@@ -115,7 +115,7 @@ impl Invariants {
                     resource: |used| used.marks,
                     quota: *quota,
                     needs: u64::from(known.is_none()),
-                    // A job without an owner gets one, and no quota stops a job that exists.
+                    // A job that has no owner is assigned one, and a quota never blocks an existing job.
                     extra: if known.is_some_and(|known| known.owner.is_empty()) { truth.runs.len() as u64 } else { 0 },
                     refusal: refusal("marks refused by a quota"),
                 })
@@ -140,7 +140,7 @@ impl Invariants {
         }
     }
 
-    /// The use of each owner is the sum of what its sessions have, and of its marks.
+    /// Each owner's usage is the sum of what its sessions hold, plus its marks.
     pub(super) fn use_is_counted(&self, seen: &Seen<'_>) -> Check {
         const RULE: &str = "an owner is charged for exactly what it has";
         let truth = &self.locks;
@@ -172,7 +172,7 @@ impl Invariants {
     }
 }
 
-/// Whether a quota has refused the op.
+/// Whether a quota rejected the op.
 fn is_refused(reply: &Reply) -> bool {
     let is_quota = |limit: &str| limit.starts_with("the quota ");
     match reply {

@@ -1,5 +1,5 @@
-//! A dead session is recovered by one living session of its group at a time. It counts as recovered
-//! when that session's hook has finished.
+//! A dead session is recovered by one live session in its group at a time. It counts as recovered once that session's
+//! hook has finished.
 
 use std::collections::BTreeSet;
 
@@ -13,13 +13,12 @@ use super::{Check, Invariants, Violation};
 pub(crate) type HooksEnded = BTreeSet<(SessionId, SessionId, RecoveryToken)>;
 
 impl Invariants {
-    /// A client's hook has recovered a dead session.
+    /// Records that a client's hook has recovered a dead session.
     pub(crate) fn hook_ended(&mut self, by: SessionId, dead: SessionId, token: RecoveryToken) {
         self.locks.hooks_ended.insert((by, dead, token));
     }
 
-    /// The right goes to a living session of the group, and only while there is something to
-    /// recover.
+    /// The recovery right goes to a live session in the group, and only while there is something to recover.
     pub(super) fn recovery_assigned(
         &mut self,
         seen: &Seen<'_>,
@@ -28,7 +27,7 @@ impl Invariants {
         announced: &DeadSession,
     ) -> Check {
         let DeadSession { session, token, group, .. } = announced;
-        // A cluster below level 7 chooses as version 0.1.3 does.
+        // A cluster below level 7 makes the same choice as version 0.1.3.
         if self.locks.has_level_7 {
             self.chosen_is_not_evicted(to, "a recovery")?;
         }
@@ -49,7 +48,7 @@ impl Invariants {
         Ok(())
     }
 
-    /// Only the report of the assigned session counts.
+    /// Only the assigned session's report counts.
     pub(super) fn recovery_reported(
         &mut self,
         seen: &Seen<'_>,

@@ -4,7 +4,7 @@ use super::lock_truth::Granted;
 use super::{Check, Invariants, Violation};
 
 impl Invariants {
-    /// One op grants a request. A second grant for it would be a second execution.
+    /// A request is granted by a single op, so a second grant would mean that it was executed twice.
     pub(super) fn grant_is_the_first_for_its_request(&mut self, grant: &Granted) -> Check {
         match self.locks.granted.insert((grant.session, grant.acquire), grant.token) {
             None => Ok(()),

@@ -1,7 +1,9 @@
-//! A reservation lasts for its terms and promises, and its lock goes only to it and its borrowers (L41 to L43).
+//! A reservation lasts for its durations and guarantees, and its lock goes only to the reservation itself and its
+//! borrowers (L41 to L43).
 //!
-//! Terms and promises count in true time, by the fastest clock. They begin when the call is first sent. An op can
-//! know only the time at which the last tick was closed, so that is the time of a reservation's end.
+//! Durations and guarantees are measured in true time, by the fastest clock, starting when the call is first sent. The
+//! only time that an op can know is when the last tick was closed, so that counts as the time at which a reservation
+//! ends.
 //!
 //! In a run with reservations, these checks replace those of `lock_truth.rs`.
 
@@ -26,17 +28,17 @@ const BORROW: &str = "a reserved lock is held by its reservation or by one of it
 /// What these checks remember.
 #[derive(Debug, Default)]
 pub(crate) struct ReservationTruth {
-    /// True time at which each command was first sent, µs.
+    /// The true time at which each command was first sent, in µs.
     sent: BTreeMap<Vec<u8>, u64>,
     live: BTreeMap<SessionId, Live>,
-    /// Identity and holder of each borrower and of each waiting take, also after the end of its session.
+    /// The identity and holder of each borrower and each waiting reservation request, even after its session has ended.
     borrowers: BTreeMap<SessionId, (String, String)>,
     takers: BTreeMap<SessionId, (String, String)>,
     /// Takers that want to replace a reservation.
     rivals: BTreeSet<SessionId>,
-    /// The reservation that each taker has got last.
+    /// The reservation that each taker received most recently.
     answered: BTreeMap<SessionId, SessionId>,
-    /// Takers that waited for a reservation, or had got it, when their holder freed it.
+    /// Takers that were waiting for a reservation, or had received it, when their holder freed it.
     obsolete: BTreeSet<SessionId>,
     evicted: BTreeSet<SessionId>,
     /// Locks and permits after the previous op.
@@ -59,7 +61,7 @@ struct Live {
 enum End {
     AfterTerm,
     AfterPromises,
-    /// The present op must end it.
+    /// The current op must end it.
     Now,
 }
 
@@ -68,7 +70,7 @@ impl ReservationTruth {
         self.sent.entry(op.encode()).or_insert(now);
     }
 
-    /// An operator ends the reservations that `is_meant` selects. Returns their number.
+    /// Records that an operator ends the reservations selected by `is_meant`, and returns how many there are.
     fn force(&mut self, now: bool, is_meant: impl Fn(&Reservation) -> bool) -> u64 {
         let mut count = 0;
         for live in self.live.values_mut().filter(|live| is_meant(&live.listed)) {
@@ -98,7 +100,7 @@ fn is_of(agent: Option<&(String, String)>, reservation: &Reservation) -> bool {
 }
 
 impl Invariants {
-    /// An op of a run with reservations was committed.
+    /// Checks a newly committed op in a run with reservations.
     pub(super) fn seen_with_reservations(&mut self, seen: &Seen<'_>) -> Check {
         let mut rule = TERM;
         match (Op::decode(seen.command), Reply::decode(seen.reply)) {
@@ -217,7 +219,7 @@ impl Invariants {
         live.promised_until = live.promised_until.max(reserved.promise_ms.map(Duration::from_millis).map_or(0, until));
     }
 
-    /// `rule` is violated if the op ends a reservation during its term.
+    /// `rule` is violated if the op ends a reservation before its duration is over.
     fn reservations_end_in_time(&mut self, seen: &Seen<'_>, rule: &'static str) -> Check {
         let time = self.locks.leases.last_tick.map_or(u64::MAX, |(closed_at, _)| closed_at + SLACK_US);
         for (id, mut live) in std::mem::take(&mut self.locks.reservations.live) {

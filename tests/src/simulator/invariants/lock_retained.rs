@@ -1,9 +1,8 @@
-//! Retained locks become free when the recovery is done and the lock delay is over, or when an
-//! operator frees them. Only exclusive locks are retained. A lock delay does not retain a lock that
-//! an operator took while its holder lived.
+//! Retained locks are freed once recovery is done and the lock delay is over, or when an operator frees them. Only
+//! exclusive locks are retained. A lock delay does not retain a lock that an operator released by force while its
+//! holder was alive.
 //!
-//! The checks remember the options of each session, the exclusive locks that it held when it ended,
-//! and how it ended.
+//! The checks remember each session's options, the exclusive locks that it held when it ended, and how it ended.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +15,10 @@ use super::lock_grants::{HeldGrant, cap_us};
 use super::lock_truth::{Granted, Seen};
 use super::{Check, Invariants, Violation};
 
-/// Options of living sessions, and the dead sessions that retain locks.
+/// The options of live sessions, and the dead sessions that retain locks.
 #[derive(Debug, Default)]
 pub(crate) struct Retained {
-    /// Options of living sessions that set any.
+    /// The options of live sessions that set any.
     pub(super) options: BTreeMap<SessionId, SessionOptions>,
     pub(super) dead: BTreeMap<SessionId, Dead>,
 }
@@ -27,14 +26,14 @@ pub(crate) struct Retained {
 /// A session that died with exclusive locks.
 #[derive(Debug)]
 pub(super) struct Dead {
-    /// Group whose recovery is required and not done.
+    /// The group that must recover it, until it has done so.
     pub(super) group: Option<GroupName>,
     /// End of its lock delay in service time, in µs.
     delay_until_us: u64,
     lease_us: u64,
     /// Its exclusive locks.
     pub(super) locks: BTreeMap<LockName, FencingToken>,
-    /// Living session that has the right to recover it.
+    /// The live session that has the right to recover it.
     pub(super) turn: Option<(SessionId, RecoveryToken)>,
     /// Latest recovery right.
     pub(super) last: Option<RecoveryToken>,
@@ -47,17 +46,17 @@ impl Dead {
 }
 
 impl Retained {
-    /// A tick has added this time. No lock delay loses more than the cap of its session.
+    /// Accounts for the time that a tick added. No lock delay loses more than its session's cap.
     pub(super) fn postpone(&mut self, added_us: u64) {
         self.dead.values_mut().for_each(|dead| dead.delay_until_us += added_us.saturating_sub(cap_us(dead.lease_us)));
     }
 
-    /// Whether a dead session rightly retains the lock after a sweep at this service time.
+    /// Whether a dead session is entitled to retain the lock after a sweep at this service time.
     pub(super) fn keeps(&self, session: SessionId, name: &LockName, time_us: u64) -> bool {
         self.dead.get(&session).is_some_and(|dead| !dead.is_due(time_us) && dead.locks.contains_key(name))
     }
 
-    /// Whether a recovery is still required. It is not if an operator has freed the last lock.
+    /// Whether a recovery is still required, which is not the case once an operator has freed the last lock.
     pub(crate) fn awaits_recovery(&self) -> bool {
         self.dead.values().any(|dead| dead.group.is_some() && !dead.locks.is_empty())
     }
@@ -67,7 +66,7 @@ impl Retained {
         self.dead.iter().filter_map(|(session, dead)| Some((*session, dead.last?))).collect()
     }
 
-    /// The recovery has ended. The locks are free unless the lock delay continues.
+    /// Called when the recovery has ended. The locks are free unless the lock delay is still running.
     pub(super) fn forget_if_due(&mut self, session: SessionId, time_us: u64) {
         self.dead.retain(|of, dead| *of != session || !dead.is_due(time_us));
     }
@@ -79,7 +78,7 @@ impl Retained {
 }
 
 impl Invariants {
-    /// A session ended with these exclusive locks.
+    /// Records that a session ended while holding these exclusive locks.
     pub(super) fn note_kept(
         &mut self,
         op: &Op,
@@ -115,7 +114,7 @@ impl Invariants {
         }
     }
 
-    /// No dead session retains the lock that is granted.
+    /// A lock that is granted must not be retained by a dead session.
     pub(super) fn grant_waits_for_what_the_dead_left(&self, seen: &Seen<'_>, grant: &Granted) -> Check {
         let time_us = seen.machine.service_time_us();
         let mut kept = self.locks.retained.dead.iter().filter(|(_, dead)| dead.locks.contains_key(&grant.name));
@@ -148,8 +147,7 @@ impl Invariants {
         Err(Violation::new("a forced release ends exactly the grants that it names", detail))
     }
 
-    /// A forced release without the recovery flag is refused exactly when a dead session retains
-    /// the grant.
+    /// A forced release without the recovery flag is rejected if and only if a dead session retains the grant.
     pub(super) fn force_refused(&self, name: &LockName, token: FencingToken, is_refused: bool) -> Check {
         let is_kept = self.locks.retained.dead.values().any(|dead| dead.locks.get(name) == Some(&token));
         if is_kept == is_refused {

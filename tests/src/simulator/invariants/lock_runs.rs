@@ -1,9 +1,9 @@
 //! Checks the marks and outcomes of jobs:
 //!
 //! - A job starts at most once in a marked period, unless an operator deletes the mark or the schedule changes.
-//! - A run counts as running while its session holds the job's lock. It can report one outcome in that time.
+//! - A run counts as running while its session holds the job's lock, during which it can report one outcome.
 //!
-//! A simulation lasts only seconds, so these checks leave out expired marks and periods that ended long ago.
+//! A simulation lasts only seconds, so these checks ignore expired marks and periods that ended long ago.
 
 use lock_protocol::{BeginRun, EndRun, FencingToken, LockName, Marked, Mode, RunOutcome, SetMark};
 
@@ -23,7 +23,8 @@ pub(super) struct LatestRun {
 }
 
 impl LatestRun {
-    /// Whether `run` has another timetable, and its period begins after the marked run and its period did.
+    /// Whether `run` follows a different schedule, and its period starts after both the marked run and that run's
+    /// period started.
     fn yields_to(&self, run: &BeginRun, done: &SetMark) -> bool {
         let is_regular = |run: &BeginRun| {
             let period = run.mark.period;
@@ -53,7 +54,7 @@ impl LockTruth {
 }
 
 impl Invariants {
-    /// Checks the answer to an attempt. `is_timed` is true for `BeginRunAt`, which allows a change of the schedule.
+    /// Checks the answer to an attempt. `is_timed` is true for `BeginRunAt`, which allows the schedule to change.
     pub(super) fn run_begun(&mut self, run: &BeginRun, owner: &str, is_timed: bool, marked: &Marked) -> Check {
         let attempt = &run.mark;
         let latest = self.locks.runs.get(&run.mark.name);
@@ -118,8 +119,8 @@ impl Invariants {
         ensure(meant == count, DELETES, || format!("'{prefix}' after {after:?}: {count} instead of {meant}"))
     }
 
-    /// Compares each job of the machine with the expected one. An outcome depends on the job's lock, so call
-    /// this after the op's grants and releases are recorded.
+    /// Compares each of the machine's jobs with the expected one. An outcome depends on the job's lock, so call this
+    /// after recording the op's grants and releases.
     pub(super) fn jobs_show_their_runs(&self, seen: &Seen<'_>) -> Check {
         self.locks.runs.iter().try_for_each(|(name, run)| {
             let job = seen.machine.job(name);

@@ -1,4 +1,4 @@
-//! One op grants all locks of a set. While a session waits for a set, it holds none of its locks.
+//! A single op grants all the locks in a set. While a session is waiting for a set, it holds none of them.
 
 use lock_protocol::{Command, LockName, LockSet, Mode, Outcome, RequestNumber, SessionId};
 
@@ -6,7 +6,7 @@ use super::lock_truth::{Granted, Seen, Waiting};
 use super::{Check, Invariants, Violation};
 
 impl Invariants {
-    /// A session asked for a set. This ended its earlier grants of these locks and its waits for them.
+    /// Records that a session requested a set, which ends its earlier grants of those locks and its waits for them.
     pub(super) fn note_set(
         &mut self,
         seen: &Seen<'_>,
@@ -59,8 +59,8 @@ impl Invariants {
         }
     }
 
-    /// A grant for one lock of a set comes with grants for all of them. While a session waits for a
-    /// set, it gets no single lock of the set.
+    /// A grant for one lock in a set comes with grants for all of them. While a session is waiting for a set, it is not
+    /// granted any of its locks individually.
     pub(super) fn sets_are_whole(&mut self, granted: &[Granted]) -> Check {
         for grant in granted {
             let queue = self.locks.queues.get(&grant.name).into_iter().flatten();

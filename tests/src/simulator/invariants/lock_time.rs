@@ -1,15 +1,15 @@
-//! Service time is never faster than true time.
+//! Service time never runs faster than true time.
 //!
-//! The elapsed time of each tick lies between two readings of one primary's clock, and these spans
-//! do not overlap, also over failovers. Between two ticks, service time therefore advances by at
-//! most the true time between them. In other words, its lead over true time never grows.
+//! Each tick's elapsed time lies between two readings of one primary's clock, and these spans never overlap, even
+//! across failovers. Between two ticks, service time therefore advances by at most the true time between them. In other
+//! words, its lead over true time never grows.
 
 use super::lock_truth::Seen;
 use super::{Check, Invariants, Run, Violation};
 use crate::simulator::dice::MILLION;
 
 impl Invariants {
-    /// A primary closed a tick.
+    /// Records that a primary closed a tick.
     pub(crate) fn tick_made(&mut self, run: Run, now: u64, command: &[u8]) {
         self.locks.ticks.entry(run).or_default().push_back((now, command.to_vec()));
     }
@@ -18,8 +18,8 @@ impl Invariants {
         self.locks.leases.last_tick = None;
         let run = self.served.get(&seen.view).map(|(_, run)| *run);
         let Some(made) = run.and_then(|run| self.locks.ticks.get_mut(&run)) else { return Ok(()) };
-        // A primary has at most one uncommitted tick. So this tick is the newest one with these bytes.
-        // Earlier ones are lost or executed.
+        // A primary has at most one uncommitted tick, so this is the newest tick with these bytes. Earlier ones were
+        // either lost or executed.
         let Some(place) = made.iter().rposition(|(_, command)| command == seen.command) else { return Ok(()) };
         let Some((closed_at, _)) = made.drain(..=place).next_back() else { return Ok(()) };
         let time_us = seen.machine.service_time_us();

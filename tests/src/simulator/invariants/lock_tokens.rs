@@ -1,18 +1,18 @@
-//! The fencing tokens of a lock increase strictly, also over failovers. An op that grants a lock
-//! to several shared waiters gives all of them the same token.
+//! A lock's fencing tokens strictly increase, even across failovers. An op that grants a lock to several shared waiters
+//! gives them all the same token.
 //!
-//! A token is the number of an op. A raise moves these numbers up to its floor, and never down.
+//! A token is an op number. A raise moves these numbers up to its floor, and never down.
 
 use lock_server::machine::{Machine, Op};
 
 use super::lock_truth::{Granted, Seen};
 use super::{Check, Invariants, Violation, ensure};
 
-/// A raise ignores a floor from this value on.
+/// A raise ignores any floor at or above this value.
 const FLOOR_END: u64 = 1 << 52;
 
 impl Invariants {
-    /// Checks and returns the number that the machine has given to the op at this position of the log.
+    /// Checks and returns the number that the machine assigned to the op at this log position.
     pub(super) fn number_of(&mut self, position: u64, command: &[u8], machine: &Machine) -> Result<u64, Violation> {
         let mut number = position + self.locks.token_offset;
         let op = Op::decode(command).ok();

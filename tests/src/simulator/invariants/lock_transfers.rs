@@ -1,4 +1,4 @@
-//! A transfer parks its lock, and only the first claim with its secret gets it (L40).
+//! A transfer parks its lock, and only the first claim that presents its secret receives it (L40).
 //!
 //! The other checks treat a parking session like any other. They show that it keeps other sessions out, and
 //! that it lives exactly until its deadline.
@@ -94,7 +94,7 @@ impl Invariants {
         }
     }
 
-    /// An operator has ended a session or its grant. Checks it if it is a parking session.
+    /// Called when an operator ends a session or its grant. Checks the result if it is a parking session.
     pub(super) fn parking_forced(&mut self, seen: &Seen<'_>, session: SessionId) -> Check {
         let Some(parking) = self.locks.parkings.get_mut(&session) else { return Ok(()) };
         parking.is_forced = true;

@@ -1,9 +1,9 @@
-//! What the checks of the lock service remember. They see each op once, when it is first committed,
-//! together with the state after it.
+//! The state kept by the lock service checks. They see each op once, when it is first committed, together with the
+//! resulting state.
 //!
-//! The state belongs to a reference machine that executes only committed ops. The checks also keep
-//! their own small notes (who waits, who was granted what). They therefore catch a lock table that
-//! is wrong on all members alike.
+//! That state belongs to a reference machine that executes only committed ops. The checks also keep small records of
+//! their own (who is waiting, who was granted what), so they catch a lock table that is wrong in the same way on all
+//! members.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -30,7 +30,7 @@ use crate::simulator::variants::name_of;
 #[derive(Debug)]
 pub(crate) struct Seen<'a> {
     pub(crate) view: u64,
-    /// Number of the op in the lock table, which includes the raises.
+    /// The op's number in the lock table, which includes any raises.
     pub(crate) op: u64,
     pub(crate) command: &'a [u8],
     pub(crate) reply: &'a [u8],
@@ -48,13 +48,13 @@ pub(super) struct Granted {
     pub(super) mode: Mode,
 }
 
-/// A session that waits for a lock.
+/// A session that is waiting for a lock.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Waiting {
     pub(super) session: SessionId,
     pub(super) acquire: RequestNumber,
     pub(super) mode: Mode,
-    /// It waits for a set and is granted all of it at once.
+    /// Whether it is waiting for a set, which is granted all at once.
     pub(super) is_set: bool,
 }
 
@@ -64,29 +64,29 @@ impl Waiting {
     }
 }
 
-/// Everything that the checks of the lock service remember.
+/// Everything that the lock service checks remember.
 #[derive(Debug, Default)]
 pub(crate) struct LockTruth {
-    /// Greatest rate of any clock, in millionths.
+    /// The highest rate of any clock, in millionths.
     pub(crate) rate_max: u64,
-    /// Living sessions with their nonces.
+    /// Live sessions, with their nonces.
     pub(crate) sessions: BTreeMap<SessionId, u128>,
-    /// Living sessions that an operator has evicted.
+    /// Live sessions that an operator has evicted.
     pub(super) evicted: BTreeSet<SessionId>,
-    /// All parking sessions, also after their end.
+    /// All parking sessions, including those that have ended.
     pub(super) parkings: BTreeMap<SessionId, Parking>,
-    /// Sessions that ended since the last look.
+    /// Sessions that have ended since the last check.
     pub(crate) ended: Vec<SessionId>,
-    /// Grants since the last look.
+    /// Grants since the last check.
     pub(super) new_grants: Vec<Granted>,
-    /// Waiters in the order of the log.
+    /// Waiters, in log order.
     pub(super) queues: BTreeMap<LockName, Vec<Waiting>>,
     /// Waiting lock sets.
     pub(super) sets: BTreeMap<(SessionId, RequestNumber), LockSet>,
     pub(super) last_token: BTreeMap<LockName, FencingToken>,
     /// Sum of all raises.
     pub(super) token_offset: u64,
-    /// Whether the log has had an op of level 7 or higher.
+    /// Whether the log has ever contained an op of level 7 or higher.
     pub(crate) has_level_7: bool,
     /// Token granted for each request.
     pub(super) granted: BTreeMap<(SessionId, RequestNumber), FencingToken>,
@@ -115,13 +115,13 @@ impl LockTruth {
         self.queues.get(name)?.iter().find(|it| (it.session, it.acquire) == (session, acquire))
     }
 
-    /// The session leaves the queues of all locks.
+    /// Removes the session from every lock's queue.
     pub(super) fn ends_waits_of(&mut self, session: SessionId) {
         self.queues.values_mut().for_each(|queue| queue.retain(|waiter| waiter.session != session));
         self.sets.retain(|(of, _), _| *of != session);
     }
 
-    /// The request leaves all queues.
+    /// Removes the request from all queues.
     pub(super) fn leaves_all_queues(&mut self, session: SessionId, acquire: RequestNumber) {
         self.sets.remove(&(session, acquire));
         for queue in self.queues.values_mut() {
@@ -131,7 +131,7 @@ impl LockTruth {
 }
 
 impl Invariants {
-    /// An op was committed.
+    /// Checks a newly committed op.
     pub(crate) fn seen(&mut self, seen: &Seen<'_>) -> Check {
         if self.ledger.has_reservations() {
             return self.seen_with_reservations(seen);
@@ -266,7 +266,7 @@ impl Invariants {
         ensure([is_recorded, is_listed] == [is_valid; 2], "the parent of a session is an older live one", detail)
     }
 
-    /// Notes what was granted to waiters, and which sessions must recover others.
+    /// Records what was granted to waiters, and which sessions must recover others.
     fn note_effects(&mut self, seen: &Seen<'_>, op: &Op, granted: &mut Vec<Granted>) -> Check {
         for effect in &seen.effects {
             if let Effect::Recover { session, dead } = effect {
@@ -379,8 +379,8 @@ impl Invariants {
         }
     }
 
-    /// Removes the sessions that this op ended, with their grants and waiters, and notes which locks
-    /// they retain.
+    /// Removes the sessions that this op ended, along with their grants and waiters, and records which locks they
+    /// retain.
     fn note_ends(&mut self, machine: &Machine, op: &Op) {
         let ended: Vec<SessionId> = self.locks.sessions.keys().copied().filter(|it| !machine.lives(*it)).collect();
         for session in &ended {
@@ -402,7 +402,7 @@ impl Invariants {
     }
 }
 
-/// The op that has the same effect if no quota is reached.
+/// The equivalent op, assuming that no quota is reached.
 fn without_quota(op: Op) -> Op {
     match op {
         Op::OpenAs { open, .. } => Op::OpenWith(open),

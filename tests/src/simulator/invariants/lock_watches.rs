@@ -1,8 +1,7 @@
-//! A watcher gets every change after the state that it read, once and in order (L26).
+//! A watcher receives every change after the state that it read, once and in order (L26).
 //!
-//! The changes are those of the reference machine, which executes each committed op once. A second
-//! check compares them with the state: applied to the state before an op, they must give the state
-//! after it.
+//! The changes come from the reference machine, which executes each committed op once. A second check compares them
+//! with the state: applying them to the state before an op must yield the state after it.
 
 use std::collections::BTreeMap;
 
@@ -14,19 +13,19 @@ use super::{Check, Invariants, Violation};
 
 const RULE: &str = "a watcher gets every change once and in order";
 
-/// The changes that watchers must be told, and how far each watcher is.
+/// The changes that watchers must receive, and each watcher's progress.
 #[derive(Debug, Default)]
 pub(crate) struct WatchTruth {
-    /// All changes of the run.
+    /// All changes in the run.
     events: Vec<LockEvent>,
     /// The state after them.
     state: WatchedState,
-    /// For each watcher, the place of its next change. `None` before its first state.
+    /// The index of each watcher's next change. `None` until it has read its first state.
     next: BTreeMap<usize, usize>,
 }
 
 impl Invariants {
-    /// An op was committed. `machine` has executed it.
+    /// Records the changes made by a committed op, which `machine` has executed.
     pub(super) fn note_changes(&mut self, machine: &Machine, op: u64, changes: Vec<LockEvent>) -> Check {
         let truth = &mut self.locks.watches;
         for event in changes {
@@ -47,13 +46,13 @@ impl Invariants {
         }
     }
 
-    /// Whether a watcher was told every change so far.
+    /// Whether a watcher has received every change so far.
     pub(crate) fn watcher_knows_all(&self, watcher: usize) -> bool {
         let truth = &self.locks.watches;
         truth.next.get(&watcher) == Some(&truth.events.len())
     }
 
-    /// A watcher reports an event to its program.
+    /// Checks an event that a watcher reports to its application.
     pub(crate) fn watcher_is_told(&mut self, watcher: usize, event: &WatchEvent) -> Check {
         let truth = &mut self.locks.watches;
         match event {

@@ -1,5 +1,5 @@
-//! A view adds, removes or promotes at most one member, and majorities of consecutive views
-//! intersect. A removed member stops only when its vote is not needed.
+//! A view adds, removes or promotes at most one member, and majorities of consecutive views intersect. A removed member
+//! only stops once its vote is no longer needed.
 
 use std::collections::BTreeSet;
 
@@ -30,14 +30,14 @@ impl Invariants {
         self.views.values().any(|view| view.lists(who.member, who.incarnation))
     }
 
-    /// A store holds this view durably.
+    /// Records that a store holds this view durably.
     pub(super) fn knows_view(&mut self, holder: Incarnation, number: u64) {
         let known = self.known.entry(holder).or_default();
         *known = number.max(*known);
     }
 
-    /// A removed store stops for good. `knows` is the last view that it knows. If it could vote on its
-    /// removal, a majority of the new list must know the result.
+    /// Checks that a removed store may stop for good. `knows` is the last view that it knows. If it could vote on its
+    /// own removal, a majority of the new list must know the result.
     pub(crate) fn is_not_needed(&self, who: Identity, knows: u64) -> Check {
         let listed = |view: &View| view.lists(who.member, who.incarnation);
         let until = self.views.values().filter(|view| listed(view)).map(|view| view.number).max();

@@ -1,11 +1,11 @@
-//! Promise, vote, proposal and view never go back in a store.
+//! A store's promise, vote, proposal and view never go backwards.
 
 use rsm::{Control, View};
 
 use super::{Check, Invariants, Violation};
 
 impl Invariants {
-    /// Compares a new control record with the one before.
+    /// Compares a new control record with the previous one.
     pub(crate) fn control_follows(&self, old: &Control, new: &Control) -> Check {
         let wrong = |what: &str| Err(Violation::new("promise, vote and view never go back", what.to_owned()));
         let Some(old) = &old.config else { return Ok(()) };

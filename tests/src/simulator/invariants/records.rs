@@ -1,4 +1,4 @@
-//! Passes each requested and each durable record to the checks in the other files.
+//! Passes each record to the checks in the other files, both when it is requested and when it becomes durable.
 
 use rsm::{Incarnation, Record};
 
@@ -6,7 +6,7 @@ use super::{Check, Invariants};
 use crate::simulator::image::Image;
 
 impl Invariants {
-    /// A core requests a record. Checks that it does not undo a promise, a vote or a committed entry.
+    /// Checks that a record requested by a core does not undo a promise, a vote or a committed entry.
     pub(crate) fn record(&mut self, before: &Image, record: &Record) -> Check {
         match record {
             Record::Append(_)
@@ -26,9 +26,8 @@ impl Invariants {
         }
     }
 
-    /// A record is durable. The checks use a view or an entry only from this moment on, or from the
-    /// moment when it is sent. Before that, a crash can remove it without any other member having seen
-    /// it.
+    /// Called when a record becomes durable. The checks only consider a view or an entry once it is durable or has been
+    /// sent, because until then a crash can erase it without any other member having seen it.
     pub(crate) fn durable(&mut self, holder: Incarnation, record: &Record) -> Check {
         self.counters.stored(record);
         match record {
@@ -37,7 +36,7 @@ impl Invariants {
                 self.ledger.hold(holder, entry.viewstamp);
             }
             Record::Install { image, .. } => self.ledger.install(holder, image.viewstamp.op),
-            // A snapshot that is stored again in place of a damaged one drops nothing.
+            // A snapshot that is stored again to replace a damaged one drops nothing.
             Record::Snapshot { image, release: 1.. } => self.witness_drops(holder, image)?,
             _ => {}
         }

@@ -1,5 +1,5 @@
-//! A member that begins to serve is the primary of its view, in one run of its process, and holds
-//! everything committed.
+//! A member that starts serving is the primary of its view, serves in only one run of its process, and holds everything
+//! committed.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use super::{Check, Invariants, Run, Violation};
 use crate::simulator::image::Image;
 
 impl Invariants {
-    /// A member begins to serve.
+    /// Checks a member that starts serving.
     pub(crate) fn serves(
         &mut self,
         who: Identity,
@@ -41,7 +41,7 @@ impl Invariants {
         Ok(())
     }
 
-    /// Whether any member ever served.
+    /// Whether any member has ever served.
     pub(crate) fn has_served(&self) -> bool {
         self.last_server.is_some()
     }

@@ -1,13 +1,12 @@
-//! A member speaks only for the view that it entered. It acknowledges and reports only what is
-//! durable and part of the view's log. Equal viewstamps mean equal bytes.
+//! A member only sends messages for the view that it has entered. It only acknowledges and reports what is durable and
+//! part of the view's log. Equal viewstamps imply equal bytes.
 
 use rsm::{Identity, Message};
 
 use super::{Check, Invariants, Violation};
 
 impl Invariants {
-    /// Checks the view of a message. `entered` is the member's view before and after this group of
-    /// inputs.
+    /// Checks a message's view. `entered` is the member's view before and after this batch of inputs.
     pub(crate) fn emitted(&self, who: Identity, entered: (u64, u64), message: &Message) -> Check {
         let view = match message {
             Message::Append { view, .. }
@@ -23,7 +22,7 @@ impl Invariants {
         Ok(())
     }
 
-    /// Checks the content of a message that leaves the member.
+    /// Checks the contents of a message that the member sends.
     pub(crate) fn leaves(&mut self, who: Identity, message: &Message) -> Check {
         self.counters.sent(message);
         let wrong = |rule, what: String| Err(Violation::new(rule, format!("member {}: {what}", who.member)));

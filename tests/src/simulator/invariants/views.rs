@@ -1,5 +1,4 @@
-//! A view number is decided once. Each view is the child of the one before. Every in-sync set is a
-//! majority.
+//! A view number is decided once. Each view is the child of the previous one. Every in-sync set is a majority.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +9,7 @@ use super::{Check, Invariants, Violation};
 use crate::simulator::trace::brief_view;
 
 impl Invariants {
-    /// A view was decided.
+    /// Checks a decided view.
     pub(crate) fn decided(&mut self, view: &View) -> Check {
         if let Some(known) = self.views.get(&view.number) {
             if known != view {

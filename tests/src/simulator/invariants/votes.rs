@@ -1,5 +1,5 @@
-//! A majority of the members listed in the view before has durably voted for each view, under the
-//! listed incarnations. The list changes only after the view before has served.
+//! For each view, a majority of the members listed in the previous view has voted durably, under their listed
+//! incarnations. The list only changes after the previous view has been active.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use rsm::{Control, Incarnation, MemberId, View};
 use super::{Check, Invariants, Violation};
 use crate::simulator::trace::brief_view;
 
-/// Durable voters by the number and hash of a view.
+/// The durable voters for each view, keyed by its number and hash.
 pub(super) type Votes = BTreeMap<(u64, u64), BTreeSet<Incarnation>>;
 
 impl Invariants {

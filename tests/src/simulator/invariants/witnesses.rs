@@ -7,7 +7,7 @@ use super::{Check, Invariants, Violation};
 use crate::simulator::trace::brief_view;
 
 impl Invariants {
-    /// A witness stored a mark. The log below it is dropped.
+    /// Checks a witness that has stored a mark, which drops the log below it.
     pub(super) fn witness_drops(&self, holder: Incarnation, image: &SnapshotImage) -> Check {
         let is_it = |slot: &&rsm::Slot| slot.incarnation == holder && slot.kind == Kind::Witness;
         let mut last = None;

@@ -1,5 +1,5 @@
-//! Clients of the register and the key-value store. Each client has one command under way and asks
-//! the member that it believes to be the primary.
+//! Clients of the register and the key-value store. Each client has one outstanding command, which it sends to the
+//! member that it believes to be the primary.
 
 use std::collections::BTreeMap;
 
@@ -23,14 +23,13 @@ pub(crate) enum Next {
 /// What a client asks for.
 #[derive(Clone, Debug)]
 pub(crate) enum Operation {
-    /// A command of the register. `horizon` is the highest op that clients knew of when it was
-    /// first sent.
+    /// A register command. `horizon` is the highest op that clients knew of when it was first sent.
     Write { command: CommandId, length_bytes: usize, horizon: u64 },
-    /// An operation of the key-value store.
+    /// A key-value store operation.
     Call(Call),
 }
 
-/// A command under way.
+/// An outstanding command.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
     operation: Operation,
@@ -42,7 +41,7 @@ pub(crate) struct Request {
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
     pub(crate) id: u64,
-    /// Index of the member that it asks.
+    /// Index of the member that it sends commands to.
     pub(crate) believed: usize,
     request: Option<Request>,
     next_number: u64,
@@ -50,7 +49,7 @@ pub(crate) struct Client {
 
 /// Time in µs after which a client gives up.
 pub(crate) const TIMEOUT_US: u64 = 1_000_000;
-/// Pause in µs after a refusal.
+/// Delay after a rejection, in µs.
 pub(crate) const RETRY_US: (u64, u64) = (1_000, 60_000);
 
 impl Client {
@@ -65,8 +64,7 @@ impl Client {
         (self.id, number)
     }
 
-    /// Interprets a refusal: which member to ask next, and whether the command was certainly not
-    /// executed.
+    /// Interprets a rejection: which member to try next, and whether the command was certainly not executed.
     pub(crate) fn refused(&mut self, rejection: &Rejection, members: usize, other: usize) -> Next {
         match rejection {
             Rejection::NotPrimary { hint } => {
@@ -113,13 +111,13 @@ impl Attempts {
         tag
     }
 
-    /// A core answers an attempt. Returns `None` if it was answered before.
+    /// Closes an attempt that a core has answered. Returns `None` if it had already been answered.
     pub(crate) fn close(&mut self, tag: Tag) -> Option<(usize, Operation)> {
         self.open.remove(&tag)
     }
 }
 
-/// All clients of a run.
+/// All the clients in a run.
 #[derive(Debug, Default)]
 pub(crate) struct Asking {
     pub(crate) clients: Vec<Client>,
@@ -127,7 +125,7 @@ pub(crate) struct Asking {
     pub(crate) book: Book,
 }
 
-/// Number of keys. It is small, so that clients compete.
+/// Number of keys, kept small so that clients compete.
 const KEYS: u64 = 3;
 
 impl World {
@@ -171,7 +169,7 @@ impl World {
         self.deliver(to, Input::Submit { tag, command, urgent });
     }
 
-    /// Checks an answer when the core gives it, whether or not the client receives it.
+    /// Checks an answer as soon as the core produces it, whether or not the client receives it.
     pub(crate) fn check_answer(&self, operation: &Operation, answer: &[u8]) -> Check {
         match operation {
             Operation::Write { command, horizon, .. } => self.invariants.answered(*command, *horizon, answer),

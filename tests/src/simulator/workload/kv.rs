@@ -1,7 +1,7 @@
 //! Clients of the key-value store: get, put, delete and compare-and-set on a few keys.
 //!
-//! The linearizability checker judges the history at the end of the run. An operation without an
-//! answer has an unknown outcome.
+//! The linearizability checker verifies the history at the end of the run. An operation without an answer has an
+//! unknown outcome.
 
 use crate::linearizability::{Action, Answer, History, Operation, Violation as NotLinearizable, check, key_value};
 
@@ -14,13 +14,13 @@ pub(crate) use key_value::Kv;
 #[derive(Debug, Default)]
 pub(crate) struct Book {
     history: History<u64, String>,
-    /// Last value of each key that any client saw. A compare-and-set expects it.
+    /// The last value that any client saw for each key, which is what a compare-and-set expects.
     seen: std::collections::BTreeMap<u64, Option<String>>,
     written: u64,
     clock: u64,
 }
 
-/// An operation under way.
+/// An outstanding operation.
 #[derive(Clone, Debug)]
 pub(crate) struct Call {
     key: u64,
@@ -43,10 +43,10 @@ impl Book {
         Call { key, action, called: self.tick() }
     }
 
-    /// Ends an operation with its answer.
+    /// Completes an operation with its answer.
     ///
     /// # Errors
-    /// The answer does not fit the operation.
+    /// Fails if the answer does not match the operation.
     pub(crate) fn returned(&mut self, call: Call, answer: &[u8]) -> Check {
         let text = String::from_utf8_lossy(answer);
         let answer = key_value::answer(&call.action, &text).ok_or_else(|| {
@@ -61,15 +61,15 @@ impl Book {
         Ok(())
     }
 
-    /// The outcome stays unknown.
+    /// Records that the outcome is unknown.
     pub(crate) fn unknown(&mut self, call: Call) {
         self.history.add(call.key, Operation { action: call.action, called: call.called, returned: None });
     }
 
-    /// Checks the history. Returns whether the search was finished.
+    /// Checks the history, and returns whether the search finished.
     ///
     /// # Errors
-    /// The history is not linearizable.
+    /// Fails if the history is not linearizable.
     pub(crate) fn judge(&self) -> Result<bool, Violation> {
         match check(&self.history) {
             Ok(()) => Ok(true),
@@ -78,7 +78,7 @@ impl Book {
         }
     }
 
-    /// Returns the next logical time. Only the order of calls and returns counts.
+    /// Returns the next logical time. Only the order of calls and returns matters.
     fn tick(&mut self) -> u64 {
         self.clock += 1;
         self.clock

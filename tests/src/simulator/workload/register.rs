@@ -1,23 +1,23 @@
-//! A state machine that folds everything it executed into one hash, and its commands.
+//! A state machine that folds everything it executes into one hash, and its commands.
 //!
-//! Each answer contains the op and the hash after it. One answer therefore determines the whole
-//! history before it. A command is a unique name and padding.
+//! Each answer contains the op and the resulting hash, so a single answer determines the whole history before it. A
+//! command consists of a unique name and padding.
 
 use rsm::StateMachine;
 
 use super::super::machine::Executed;
 
-/// Name of a command: client, and a number that the client uses once.
+/// A command's name: the client, and a number that the client uses only once.
 pub(crate) type CommandId = (u64, u64);
 
-/// Bytes of a command: its name and padding.
+/// Encodes a command as its name followed by padding.
 pub(crate) fn encode_command((client, number): CommandId, length_bytes: usize) -> Vec<u8> {
     let mut bytes = [client.to_le_bytes(), number.to_le_bytes()].concat();
     bytes.resize(length_bytes.max(bytes.len()), client as u8);
     bytes
 }
 
-/// Name in the bytes of a command.
+/// Decodes the name from a command's bytes.
 pub(crate) fn decode_command(bytes: &[u8]) -> Option<CommandId> {
     Some((word(bytes, 0)?, word(bytes, 8)?))
 }
@@ -76,7 +76,7 @@ fn word(bytes: &[u8], at: usize) -> Option<u64> {
     bytes.get(at..at + 8)?.try_into().ok().map(u64::from_le_bytes)
 }
 
-/// FNV-1a by words with a final mix. It is fast, and every earlier byte counts.
+/// Word-wise FNV-1a with a final mix. It is fast, and every earlier byte affects the result.
 pub(crate) fn fold(hash: u64, bytes: &[u8]) -> u64 {
     let mut hash = hash ^ 0xcbf2_9ce4_8422_2325;
     for chunk in bytes.chunks(8) {

@@ -1,10 +1,9 @@
-//! A living client recovers a dead one, on real servers. The next holder of a lock finds everything
-//! that was written under it, whichever client recovers, and whatever happens to the recovering
-//! client and the primary.
+//! A live client recovers a dead one, on real servers. A lock's next holder finds everything that was written under it,
+//! no matter which client does the recovery or what happens to that client and the primary.
 //!
-//! The test program is a small file system. A write under a lock goes to the writer's own log
-//! first, and to the volume when the lock is released. The volume refuses a writer that is being
-//! recovered, and a recovering client that was replaced.
+//! The test application is a small file system. A write under a lock goes to the writer's own log first, and to the
+//! volume when the lock is released. The volume rejects a writer that is being recovered, and a recovering client that
+//! has been replaced.
 
 #![expect(
     clippy::disallowed_methods,
@@ -26,7 +25,7 @@ use tokio::sync::Semaphore;
 use volume::Volume;
 
 const GROUP: &str = "volume-7";
-/// Lease of clients that live to the end. It is longer than any standstill of a loaded machine.
+/// The lease of clients that survive to the end. It outlasts any stall on a loaded machine.
 const LONG: Duration = Duration::from_secs(30);
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -35,7 +34,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 struct Stage {
     volume: Arc<Volume>,
     endpoints: Vec<String>,
-    /// Number of started recoveries, and permits to continue after their first half.
+    /// The number of recoveries that have started, and the permits that let them continue past their first half.
     begun: Arc<AtomicU64>,
     go_on: Arc<Semaphore>,
 }
@@ -92,7 +91,7 @@ async fn write(stage: &Stage, client: &LockClient, file: &str, value: u64) {
     stage.volume.write(client.session(), file, guard.token(), value).expect("a living session is not recovered");
 }
 
-/// Waits for the lock and reads. Returns the value and the token.
+/// Waits for the lock and reads the file. Returns the value and the token.
 fn read(stage: &Stage, client: &LockClient, file: &'static str) -> tokio::task::JoinHandle<(Option<u64>, u64)> {
     let volume = Arc::clone(&stage.volume);
     let client = client.clone();

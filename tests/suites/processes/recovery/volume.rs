@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use lock_client::{FencingToken, FlushError, RecoveryToken, SessionId};
 
-/// The volume. Its content outlives every client.
+/// The volume, whose contents outlive every client.
 #[derive(Default)]
 pub(crate) struct Volume {
     state: Mutex<State>,
@@ -16,7 +16,7 @@ struct State {
     /// Value of each file, with the fencing token under which it was written.
     files: BTreeMap<String, (FencingToken, u64)>,
     logs: BTreeMap<SessionId, Vec<Record>>,
-    /// Refused clients, with the newest recovery of each.
+    /// The fenced clients, each with its newest recovery.
     fences: BTreeMap<SessionId, RecoveryToken>,
 }
 
@@ -28,7 +28,7 @@ struct Record {
 }
 
 impl Volume {
-    /// Writes into the client's log. The file changes at the next flush.
+    /// Writes to the client's log. The file changes at the next flush.
     pub(crate) fn write(
         &self,
         mount: SessionId,
@@ -55,7 +55,7 @@ impl Volume {
         self.state().files.get(file).map(|(_, value)| *value)
     }
 
-    /// Refuses the client from now on, and all older recoveries of it.
+    /// Rejects the client from now on, along with all older recoveries of it.
     pub(crate) fn fence(&self, mount: SessionId, token: RecoveryToken) -> Result<(), &'static str> {
         let mut state = self.state();
         if state.fences.get(&mount).is_some_and(|newest| *newest > token) {
@@ -65,7 +65,7 @@ impl Volume {
         Ok(())
     }
 
-    /// Applies the log of a fenced client to the files.
+    /// Applies a fenced client's log to the files.
     pub(crate) fn replay(&self, mount: SessionId, token: RecoveryToken) -> Result<(), &'static str> {
         let mut state = self.state();
         if state.fences.get(&mount) != Some(&token) {
@@ -85,7 +85,7 @@ impl State {
         if self.fences.contains_key(&mount) { Err("this mount is being recovered") } else { Ok(()) }
     }
 
-    /// Applies the client's log to the files. Values of later holders of the lock stay.
+    /// Applies the client's log to the files, without overwriting values from later holders of the lock.
     fn empty_log(&mut self, mount: SessionId) {
         for Record { file, token, value } in self.logs.remove(&mount).unwrap_or_default() {
             let written = self.files.entry(file).or_insert((token, value));

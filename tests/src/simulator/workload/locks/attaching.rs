@@ -1,4 +1,4 @@
-//! How a member takes connections, attaches their sessions, renews them and lists their waits.
+//! How a member accepts connections, attaches their sessions, renews them and lists their waits.
 
 use std::collections::BTreeMap;
 
@@ -10,17 +10,17 @@ use super::{LineId, LockEvent, Packet};
 use crate::simulator::invariants::{Check, Run, Violation};
 use crate::simulator::world::{Event, World};
 
-/// In a storm, the time in which a member takes the connections of all clients, µs.
+/// How long a member takes to accept all clients' connections in a reconnect storm, in µs.
 const TAKE_OVER_US: u64 = 1_500_000;
-/// In a storm, the number of clients divided by this number is the most connections that may wait.
+/// In a reconnect storm, at most the number of clients divided by this many connections may be waiting.
 const BACKLOG_PART: u64 = 3;
 
-/// The number of a message with keep-alives, and the session of one of them.
+/// The number of a keep-alive message, and the session of one of its keep-alives.
 pub(super) type Renewer = (u64, SessionId);
 
 type Answers = Vec<(SessionId, Result<Renewal, Refusal>)>;
 
-/// The messages with keep-alives that are not answered.
+/// The keep-alive messages that have not been answered yet.
 #[derive(Debug, Default)]
 pub(super) struct Renewing {
     last: u64,
@@ -40,7 +40,7 @@ impl World {
             self.send_on(id, false, Packet::Welcome);
             return Ok(());
         }
-        // A member that does not serve yet is just as slow, and clients keep the connections that they make to it.
+        // A member that is not active yet is just as slow, and clients keep the connections that they make to it.
         edge.accepts_at = edge.accepts_at.max(now) + TAKE_OVER_US / clients;
         let wait = edge.accepts_at - now;
         self.schedule(wait, Event::Lock(LockEvent::Handle { line: id, member: index, run, packet: Packet::Hello }));
@@ -58,7 +58,7 @@ impl World {
         let Some(process) = self.process(index, run) else { return };
         let now = process.local(true_now);
         let (edge, Some(machine)) = (&mut process.edge, process.replica.machine().locks()) else { return };
-        // Only a replaced primary lacks a session. The server learns that from a commit that fails.
+        // Only a deposed primary can be missing a session. The server finds that out when a commit fails.
         if !edge.serving || proofs.iter().any(|proof| proof.session.0 > machine.applied()) {
             return self.send_on(id, false, Packet::Attached(Err(refusal)));
         }
@@ -108,7 +108,7 @@ impl World {
         self.send_on(id, false, Packet::Waits(session, answer));
     }
 
-    /// Answers the message of this keep-alive if all its keep-alives have an answer.
+    /// Answers the message that contains this keep-alive once all its keep-alives have been answered.
     pub(super) fn on_renewal(&mut self, index: usize, (message, session): Renewer, answer: Result<Renewal, Refusal>) {
         let spread_us = if self.plan.locks.has_storm { 2 * TAKE_OVER_US } else { self.plan.locks.others.spread_us };
         let Some(process) = self.members[index].process.as_mut() else { return };

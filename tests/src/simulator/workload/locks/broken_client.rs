@@ -1,4 +1,4 @@
-//! Injected bugs of the lock client. Each changes what the real client receives, or what it tells its users.
+//! Injected bugs for the lock client. Each alters what the real client receives, or what it reports to its users.
 //!
 //! Without a bug, each function here behaves like the real client.
 
@@ -14,7 +14,7 @@ use crate::simulator::mutation::{Bug, Mutation};
 /// Fencing tokens are below this value.
 const TOKEN_END: u64 = 1 << 53;
 
-/// A bug of the lock client. The L and C numbers are those of the rules in `lock-protocol` and in the library contract.
+/// A lock client bug. The L and C numbers refer to the rules in `lock-protocol` and in the library contract.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClientBug {
     /// L13: the client uses a lock for which it is only queued.
@@ -23,15 +23,15 @@ pub(crate) enum ClientBug {
     IgnoresRevokes,
     /// L17: the client releases a lock without running the revoke hook.
     ReleasesUnflushed,
-    /// L28: a guard reports ten times the validity that it has.
+    /// L28: a guard reports ten times its actual validity.
     OverstatesValidity,
-    /// L32: the client ignores the time over which the primary asks it to spread its reconnects.
+    /// L32: the client ignores the interval over which the primary asks it to spread its reconnects.
     Stampedes,
-    /// L45: the client says that it uses a lock that it has only cached.
+    /// L45: the client reports a lock as in use when it has merely cached it.
     CachedIsInUse,
-    /// C14: a suspended client ignores that an operator has taken its lock.
+    /// C14: a suspended client ignores that an operator has released its lock by force.
     GraceIgnoresForce,
-    /// Users see fencing tokens that fall instead of rising.
+    /// Users see fencing tokens that decrease instead of increasing.
     TokensFall,
 }
 
@@ -68,18 +68,18 @@ impl Mutation {
         packet
     }
 
-    /// Whether the client ends each call of the revoke hook without running it.
+    /// Whether the client completes each call of the revoke hook without running it.
     pub(super) fn skips_revoke_hook(self) -> bool {
         self.is(Bug::Client(ClientBug::ReleasesUnflushed))
     }
 
-    /// The time for which the guard says that it is valid.
+    /// How long the guard claims to be valid.
     pub(super) fn valid_for(self, guard: &LockGuard) -> Duration {
         let left = guard.valid_for();
         if self.is(Bug::Client(ClientBug::OverstatesValidity)) { 10 * left } else { left }
     }
 
-    /// Whether the client says that the lock of this question is in use.
+    /// Whether the client reports the lock in this question as in use.
     pub(crate) fn says_in_use(self, session: &mut SimulatedClient, clocks: Clocks, question: &Question) -> bool {
         let is_cached = || session.look(&question.name, |lock| lock.is_idle()) == Some(true);
         if self.is(Bug::Client(ClientBug::CachedIsInUse)) && is_cached() {

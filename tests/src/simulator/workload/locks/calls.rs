@@ -1,8 +1,7 @@
-//! Calls without a lasting connection, by operators, strangers, watchers and holders that publish
-//! values.
+//! Calls made without a persistent connection, by operators, strangers, watchers and holders that publish values.
 //!
-//! A call goes to one member. The call and its answer may each be lost, repeated or late, so calls
-//! can overtake each other.
+//! A call goes to one member. Both the call and its answer may be lost, duplicated or delayed, so calls can overtake
+//! each other.
 
 use std::collections::BTreeMap;
 
@@ -21,17 +20,17 @@ use super::handlers::{Asked, Submitter};
 use crate::simulator::invariants::Check;
 use crate::simulator::world::{Event, World};
 
-/// Number of a call.
+/// A call's number.
 pub(crate) type CallId = u64;
 
-/// Chances per million. While faults happen, a call or its answer can be lost or late. Any call can
-/// arrive twice.
+/// Probabilities per million. While faults are active, a call or its answer can be lost or delayed. Any call can arrive
+/// twice.
 const LOST: u64 = 30_000;
 const LATE: u64 = 100_000;
 const TWICE: u64 = 30_000;
 /// Delay of a late call, µs.
 const LATE_US: (u64, u64) = (1_000, 2_000_000);
-/// Chance that the caller knows the primary, per million.
+/// Probability that the caller knows the primary, per million.
 const KNOWS: u64 = 800_000;
 
 /// The caller.
@@ -44,7 +43,7 @@ pub(crate) enum Caller {
     Watcher(usize, u64),
     /// A holder that publishes a value or sets a mark.
     Publisher,
-    /// A caller of reservations, with the nonce of its session if the call belongs to one.
+    /// A reservation caller, with its session's nonce if the call belongs to a session.
     Reserver(Option<u64>),
 }
 
@@ -74,7 +73,7 @@ pub(crate) enum CallAnswer {
     Executed,
 }
 
-/// The kind of answer that an op has.
+/// The kind of answer that an op produces.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Kind {
     Open,
@@ -89,7 +88,7 @@ pub(crate) enum Kind {
     Other,
 }
 
-/// The calls without an answer.
+/// The unanswered calls.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
     last: CallId,
@@ -112,7 +111,7 @@ impl Kind {
         }
     }
 
-    /// Translates the answer of the replica, as the service does.
+    /// Translates the replica's answer, as the service does.
     pub(super) fn answer(self, answer: Result<Vec<u8>, Rejection>) -> Result<CallAnswer, Refusal> {
         let bytes = answer.map_err(answers::refusal_of)?;
         match self {
@@ -151,7 +150,7 @@ impl World {
         }
     }
 
-    /// `None` if it is lost.
+    /// A call's delay, or `None` if it is lost.
     fn call_delay(&mut self) -> Option<u64> {
         let delay = self.lock_dice.between(self.plan.locks.delay_us);
         if !self.unsafe_now {

@@ -1,4 +1,4 @@
-//! A client process: it opens a session and dials the members.
+//! A client process, which opens a session and dials the members.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,9 +21,9 @@ use crate::simulator::invariants::{Check, Conduct};
 use crate::simulator::workload::asking::{address_of, index_of};
 use crate::simulator::world::{Event, World};
 
-/// Longest time for a dial and its welcome before there is a session, µs.
+/// Timeout for a dial and its welcome before there is a session, in µs.
 const DIAL_TIMEOUT_US: u64 = 1_000_000;
-/// Longest time for the answer to an open, µs.
+/// Timeout for the answer to an open, in µs.
 const OPEN_TIMEOUT_US: u64 = 3_000_000;
 
 /// A client machine and its process.
@@ -31,11 +31,11 @@ const OPEN_TIMEOUT_US: u64 = 3_000_000;
 pub(crate) struct LockClient {
     pub(crate) run: ClientRun,
     pub(crate) clock: ClientClock,
-    /// True time until which the process or the machine stands still, µs.
+    /// The true time until which the process or the machine is paused, in µs.
     pub(crate) paused_until: u64,
     pub(crate) state: State,
     pub(crate) users: Vec<User>,
-    /// How many locks the client acquired once more at the end of the run.
+    /// How many locks the client has reacquired at the end of the run.
     pub(crate) probed: usize,
     pub(super) looks_at: Option<u64>,
 }
@@ -48,7 +48,7 @@ pub(crate) enum State {
     Open(Box<Opened>),
 }
 
-/// The search for a session.
+/// An attempt to open a session.
 #[derive(Debug)]
 pub(crate) struct Opener {
     opening: Opening,
@@ -67,9 +67,9 @@ pub(crate) struct Opened {
     pub(super) pool: Pool,
     pub(super) companions: Companions,
     pub(super) suspended: bool,
-    /// The session is being closed.
+    /// Set while the session is being closed.
     pub(super) closing: Option<Pending<Result<(), CloseError>>>,
-    /// Dead sessions whose recovery hook runs.
+    /// Dead sessions whose recovery hook is running.
     pub(super) hooks: BTreeSet<(SessionId, RecoveryToken)>,
     pub(crate) conduct: Conduct,
 }
@@ -101,7 +101,7 @@ impl LockClient {
         matches!(self.state, State::Down)
     }
 
-    /// The process ends and forgets everything.
+    /// Terminates the process, which forgets everything.
     pub(crate) fn die(&mut self, run: ClientRun) {
         self.run = run;
         self.state = State::Down;
@@ -177,7 +177,7 @@ impl World {
         self.schedule(pause, Event::Lock(LockEvent::Dial { client, run, attempt }));
     }
 
-    /// Chooses the length of a pause, and adds a little time for the dial that failed. Returns µs.
+    /// Chooses the length of a pause in µs, adding a little time for the failed dial.
     fn draw_pause(&mut self, most: Duration) -> u64 {
         self.dice.between((most.as_micros() as u64 / 2, most.as_micros() as u64)) + 100
     }
@@ -261,7 +261,7 @@ impl World {
         }
     }
 
-    /// The client goes on with the connection on which the session was opened.
+    /// The client keeps using the connection on which the session was opened.
     fn session_opened(&mut self, client: usize, session: lock_client::cores::Session, nonce: u128) {
         let now = self.now;
         let run = self.locks.clients[client].run;

@@ -1,16 +1,15 @@
-//! The clocks of a client machine.
+//! A client machine's clocks.
 //!
-//! If the process stands still, both clocks go on. If the machine stands still (a virtual machine
-//! that is moved, for example), its boot time stops, and its real time is corrected afterwards. The
-//! client notices that if the lead of real time grew by more than the margin. A shorter stop uses
-//! up a part of the margin, which wrong clock rates also need. So the clocks of a run either stop
-//! or have wrong rates.
+//! If the process is paused, both clocks keep running. If the machine is paused (during a virtual machine migration,
+//! for example), its boot clock stops and its wall clock is corrected afterwards. The client notices this if the wall
+//! clock's lead grew by more than the safety margin. A shorter pause uses up part of the margin, which is also needed
+//! for clock rate errors, so a run's clocks either stop or run at the wrong rate, but not both.
 
 use lock_client::cores::Clocks;
 
 use crate::simulator::dice::{Dice, MILLION};
 
-/// Boot time and real time.
+/// The boot clock and the wall clock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClientClock {
     boot_offset_us: u64,
@@ -41,7 +40,7 @@ impl ClientClock {
         Clocks { boot_ns: boot_us * 1_000, real_ns: real_us * 1_000 }
     }
 
-    /// The machine stands still for this time. If it stands still already, nothing changes.
+    /// Pauses the machine for this long. Does nothing if it is already paused.
     pub(crate) fn stop(&mut self, now: u64, for_us: u64) {
         let (from, until) = self.stop;
         if until <= now {
@@ -50,22 +49,22 @@ impl ClientClock {
         }
     }
 
-    /// The machine goes on.
+    /// Resumes the machine.
     pub(crate) fn go_on(&mut self, now: u64) {
         self.stop.1 = self.stop.1.min(now).max(self.stop.0);
     }
 
-    /// Real time is set ahead.
+    /// Steps the wall clock forward.
     pub(crate) fn jump(&mut self, by_us: u64) {
         self.real_offset_us += by_us;
     }
 
-    /// Real time is set back.
+    /// Steps the wall clock back.
     pub(crate) fn jump_back(&mut self, by_us: u64) {
         self.real_offset_us = self.real_offset_us.saturating_sub(by_us);
     }
 
-    /// True time until the boot time reaches this value, µs. At least 1.
+    /// The true time in µs until the boot clock reaches this value. Always at least 1.
     pub(crate) fn until(&self, now: u64, boot_ns: u64) -> u64 {
         let left_us = boot_ns.saturating_sub(self.read(now).boot_ns).div_ceil(1_000);
         (left_us * MILLION).div_ceil(self.rate).max(1)

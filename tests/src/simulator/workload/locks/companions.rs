@@ -1,5 +1,5 @@
-//! Further sessions on a client's connection. They hold no locks. They come and go, and have longer
-//! leases than the client's own session.
+//! Extra sessions on a client's connection. They hold no locks, come and go, and have longer leases than the client's
+//! own session.
 
 use lock_client::cores::{CacheLimits, Caching, Companion, OpenStep, Opening};
 use lock_protocol::{ClientIdentity, Open, OpenWith, Opened, Refusal, SessionId, SessionOptions};
@@ -8,19 +8,19 @@ use super::{LineId, Packet};
 use crate::simulator::invariants::Check;
 use crate::simulator::world::World;
 
-/// Chance for each renewal that the program abandons a companion, per million.
+/// Probability per million, at each renewal, that the application abandons a companion.
 const ABANDONED: u64 = 50_000;
 
-/// The further sessions of one client.
+/// One client's extra sessions.
 #[derive(Debug, Default)]
 pub(crate) struct Companions {
     pub(super) open: Vec<Companion>,
-    /// The next session, and the connection on which its open is under way.
+    /// The next session, and the connection on which it is being opened.
     opening: Option<(Opening, Option<LineId>)>,
 }
 
 impl World {
-    /// Renewals have come on this connection. Checks their leases, and replaces sessions that have ended.
+    /// Called when renewals arrive on this connection. Checks their leases, and replaces sessions that have ended.
     pub(super) fn companions_go_on(&mut self, client: usize, line: LineId, renewed: &[SessionId]) -> Check {
         let wanted = self.plan.locks.others.companions;
         let lease_ms = self.plan.locks.lease_ms;
@@ -66,7 +66,7 @@ impl World {
         self.client_goes_on(client)
     }
 
-    /// Whether each client has all its further sessions, and each of them has a lease.
+    /// Whether every client has all its extra sessions, each with a lease.
     pub(super) fn companions_are_served(&self) -> bool {
         self.locks.clients.iter().filter_map(|client| client.opened()).all(|opened| {
             let served = opened.companions.open.iter().filter(|companion| !companion.lease_left().is_zero());

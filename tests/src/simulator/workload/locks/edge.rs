@@ -1,7 +1,7 @@
-//! A member's edge: it acts as the tasks and threads of the server around the real cores.
+//! A member's edge, which stands in for the server's tasks and threads around the real cores.
 //!
-//! The edge ends with its process. As in the server, a tick closes after all packets that arrived
-//! before it were read.
+//! The edge dies with its process. As in the server, a tick only closes once all packets that arrived before it have
+//! been read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::simulator::invariants::{Check, Run};
 use crate::simulator::member::Process;
 use crate::simulator::world::{Event, World};
 
-/// Chance per million that notices of grants are dropped while faults happen, as by a full queue.
+/// Probability per million that grant notices are dropped while faults are active, as a full queue would do.
 const GRANT_NOTICE_LOST: u64 = 10_000;
 
 /// The edge of one process.
@@ -35,19 +35,19 @@ pub(crate) struct Edge {
     pub(super) retryer: Retryer,
     pub(super) changes: ChangeLog<()>,
     pub(super) serving: bool,
-    /// The connection that has last attached each session.
+    /// The connection that most recently attached each session.
     pub(super) callbacks: BTreeMap<SessionId, LineId>,
-    /// Calls that their clients have not fetched: the session, the connection, and the time of the timeout.
+    /// Calls that their clients have not fetched, each with its session, connection and deadline.
     pub(super) calls: BTreeMap<(bool, u64), (SessionId, LineId, Duration)>,
     /// Commands that the replica has not answered.
     pub(super) asked: BTreeMap<Tag, Asked>,
     pub(super) submissions: BTreeMap<u64, Parts>,
     pub(super) last_submission: u64,
     pub(super) sweeping: bool,
-    /// True time of the next look at the clock.
+    /// The true time at which the edge next checks its clock.
     looks_at: Option<u64>,
     closing: bool,
-    /// The revokes were derived since the member became primary.
+    /// Whether the revokes have been derived since the member became primary.
     derived: bool,
 }
 
@@ -68,7 +68,7 @@ impl World {
 
     // ----- what comes from the replica
 
-    /// The replica took a step. The order of the events follows the contract of `rsm`.
+    /// Called after the replica takes a step. The order of events follows `rsm`'s contract.
     pub(crate) fn edge_after_step(&mut self, index: usize, serving: Option<bool>) {
         let now = self.now;
         let Some(process) = self.members[index].process.as_mut() else { return };
@@ -109,7 +109,7 @@ impl World {
             machine.set_serving(true);
             edge.ticker.begin(local, raw);
             edge.revoker.on_event(local, RevokerEvent::Serving);
-            // The index makes the number unique, even if two members begin at the same moment.
+            // The index makes the number unique, even if two members start at the same moment.
             edge.changes.begin(now << 8 | index as u64);
             if machine.has_clock_tokens() {
                 self.raise_tokens();
@@ -219,7 +219,7 @@ impl World {
         }
     }
 
-    /// Does everything that is due, and plans the next look at the clock.
+    /// Does everything that is due, and schedules the next clock check.
     pub(super) fn edge_goes_on(&mut self, index: usize) {
         while self.revoker_acts(index) || self.retryer_acts(index) {}
         let now = self.now;
@@ -312,7 +312,7 @@ impl World {
         };
         let until = local + lock_server::primary::CALL_TIMEOUT;
         process.edge.calls.insert((is_grant, number), (session, line, until));
-        // The call ends when the client fetches it. The answer to that request can still get lost.
+        // The call ends when the client fetches it, although the answer to that fetch can still be lost.
         let can_fetch = |line: &Line| self.locks.lines.is_blocked(line.client, index) == (false, false);
         if self.locks.lines.get(line).is_some_and(can_fetch) {
             self.send_on(line, false, Packet::Notices(Ok(vec![SessionNotices { session, notices }])));

@@ -1,43 +1,43 @@
-//! Faults of clients, of their machines and of their connections.
+//! Faults in clients, their machines and their connections.
 
 use super::line::Line;
 use super::{ClientRun, LockEvent};
 use crate::simulator::invariants::Check;
 use crate::simulator::world::{Event, World};
 
-/// Shortest and longest step of the wall clock, µs.
+/// Minimum and maximum wall-clock step, in µs.
 const JUMP_US: (u64, u64) = (1_000, 600_000_000);
 
-/// A fault, or an unusual request of the program.
+/// A fault, or an unusual request from the application.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ClientFault {
     /// The process dies. Another one starts later.
     Die,
     /// All client processes die.
     AllDie,
-    /// The process stands still, perhaps for longer than its lease. The clocks go on.
+    /// The process pauses, possibly for longer than its lease. The clocks keep running.
     Pause,
-    /// The machine stands still, and so does its boot time. Afterwards its real time is corrected.
+    /// The machine pauses, and so does its boot clock. Its wall clock is corrected afterwards.
     StopMachine,
-    /// The wall-clock time steps forward or back. Boot time does not.
+    /// The wall clock steps forward or back, but the boot clock does not.
     Jump,
     /// Packets to one member, or to all members, do not arrive.
     CutUp,
     /// Packets from one member, or from all members, do not arrive.
     CutDown,
-    /// Packets in both directions do not arrive.
+    /// No packets arrive in either direction.
     Cut,
-    /// The links of the client work again.
+    /// The client's links work again.
     Heal,
-    /// All connections of the client break.
+    /// All of the client's connections break.
     Break,
-    /// The connection carries no more packets, and neither end notices.
+    /// The connection stops carrying packets, and neither end notices.
     Silence,
-    /// The session's notices miss its connection, as after a late request on an earlier one.
+    /// The session's notices no longer go to its connection, as happens after a late request on an earlier one.
     Misroute,
-    /// The program closes the session.
+    /// The application closes the session.
     Close,
-    /// The program abandons the session.
+    /// The application abandons the session.
     Abandon,
 }
 
@@ -93,8 +93,8 @@ impl World {
             }
             ClientFault::Jump => {
                 let by = self.dice.spread(JUMP_US);
-                // If real time is set back, the client cannot notice that its machine stood still.
-                // The product promises nothing for that case.
+                // If the wall clock is set back, the client cannot detect that its machine was paused. The product
+                // guarantees nothing in that case.
                 let back = self.dice.chance(500_000) && !self.plan.locks.faults.contains(&ClientFault::StopMachine);
                 let clock = &mut self.locks.clients[client].clock;
                 if back {
@@ -140,7 +140,7 @@ impl World {
         }
     }
 
-    /// The process dies. Another one starts later.
+    /// Kills the process. Another one starts later.
     pub(crate) fn client_dies(&mut self, client: usize) {
         if self.locks.clients[client].is_down() {
             return;

@@ -1,25 +1,24 @@
-//! Lock sets, recovery groups and lock delays of a run.
+//! A run's lock sets, recovery groups and lock delays.
 
 use lock_protocol::{GroupName, LockName, LockSet, Mode, RecoveryGroup, SessionOptions};
 
 use crate::simulator::dice::Dice;
 
-/// Most locks in a set.
+/// Maximum number of locks in a set.
 const SET_MAX: u64 = 4;
 
-/// Drawn once a run, with its own random numbers, so that it does not change the rest of a seed's
-/// run. Chances are per million.
+/// Drawn once per run from its own random source, so that it does not change the rest of a seed's run. Probabilities
+/// are per million.
 #[derive(Clone, Debug)]
 pub(crate) struct FeaturePlan {
     /// Chance that a user or a stranger wants a lock set.
     pub(crate) sets: u64,
-    /// The options of each client's sessions. They stay the same, so that a group always gets a
-    /// live member again.
+    /// Each client's session options. They never change, so that a group always regains a live member.
     pub(crate) options: Vec<SessionOptions>,
-    /// Duration of a recovery hook, µs, and the chance that it fails.
+    /// Duration of a recovery hook in µs, and the probability that it fails.
     pub(crate) hook_us: (u64, u64),
     pub(crate) declines: u64,
-    /// Chance that an operator or a stranger interferes with what dead sessions left.
+    /// Probability that an operator or a stranger interferes with what dead sessions left behind.
     pub(crate) meddles: u64,
 }
 

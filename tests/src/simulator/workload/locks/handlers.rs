@@ -1,8 +1,7 @@
-//! A member's handlers. Each of them passes one request of a client to the replica, and the answer
-//! back.
+//! A member's handlers, each of which passes one client request to the replica and returns the answer.
 //!
-//! Each handler is a task. So two requests of one connection may reach the replica in any order,
-//! and a request may be executed after its connection has ended.
+//! Each handler is its own task, so two requests from one connection may reach the replica in any order, and a request
+//! may be executed after its connection has closed.
 
 use lock_client::cores::BatchId;
 use lock_protocol::{
@@ -24,7 +23,7 @@ pub(super) enum Asked {
     Open(LineId),
     Close(LineId, SessionId),
     Report(LineId, RecoveryReport),
-    /// The number of a submission, and the place of the command in it.
+    /// A submission's number, and the command's index within it.
     Part(u64, usize),
     Call(CallId, Kind),
     /// The op that must be executed before a watcher reads a page.
@@ -40,7 +39,7 @@ pub(super) enum Submitter {
     Call(CallId),
 }
 
-/// A submission whose commands are not all answered.
+/// A submission that still has unanswered commands.
 #[derive(Debug)]
 pub(super) struct Parts {
     of: Submitter,
@@ -75,7 +74,7 @@ impl World {
         Ok(())
     }
 
-    /// A handler runs.
+    /// Runs a handler.
     pub(crate) fn handle(&mut self, id: LineId, index: usize, run: Run, packet: Packet) {
         if self.process(index, run).is_none() {
             return;
@@ -173,7 +172,7 @@ impl World {
         }
     }
 
-    /// The replica answers a command.
+    /// Handles the replica's answer to a command.
     pub(crate) fn on_command_answered(&mut self, index: usize, tag: Tag, answer: Result<Vec<u8>, Rejection>) -> Check {
         let Some(process) = self.members[index].process.as_mut() else { return Ok(()) };
         let Some(asked) = process.edge.asked.remove(&tag) else {

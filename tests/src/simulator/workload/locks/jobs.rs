@@ -1,6 +1,6 @@
-//! Jobs: local users that acquire permits of semaphores, and that mark periods as done.
+//! Jobs: local users that acquire semaphore permits and mark periods as done.
 //!
-//! Each job acts at random times. It uses the session that its client has at that moment.
+//! Each job acts at random times, using whichever session its client has at that moment.
 
 use lock_client::AcquireError;
 use lock_client::cores::HeldPermit;
@@ -17,24 +17,24 @@ use crate::simulator::dice::{Dice, MILLION};
 use crate::simulator::invariants::{Check, Violation};
 use crate::simulator::world::{Event, World};
 
-/// Length of a period, ms. The clocks of hosts differ by up to two periods.
+/// Length of a period, in ms. The hosts' clocks differ by up to two periods.
 const PERIOD_MS: u64 = 400;
 
-/// Drawn once a run, with its own random numbers. Chances are per million, for each act of a job.
+/// Drawn once per run from its own random source. Probabilities are per million, for each action of a job.
 #[derive(Clone, Debug)]
 pub(crate) struct JobPlan {
-    /// Jobs of each client.
+    /// Number of jobs per client.
     pub(crate) jobs: usize,
     every_us: (u64, u64),
     semaphores: u64,
-    /// Range of the limits of requests.
+    /// Range of the requested limits.
     limits: (u64, u64),
-    /// Chance that a job drops its permit, and that it stops waiting.
+    /// Probabilities that a job drops its permit, and that it stops waiting.
     drops: u64,
     gives_up: u64,
-    /// Chance that an operator takes the job's permit.
+    /// Probability that an operator releases the job's permit by force.
     forces: u64,
-    /// Chance that a user who has just got a lock tries to mark a period with it.
+    /// Probability that a user that has just acquired a lock tries to mark a period with it.
     pub(crate) marks: u64,
 }
 
@@ -60,7 +60,7 @@ impl JobPlan {
     }
 }
 
-/// What a job is doing in this process of its client.
+/// What a job is doing in its client's current process.
 #[derive(Debug, Default)]
 pub(crate) struct Job {
     run: ClientRun,
@@ -75,7 +75,7 @@ enum JobState {
     Has {
         name: LockName,
         permit: HeldPermit,
-        /// True time until which the permit has reported to be valid, µs.
+        /// The true time until which the permit has reported being valid, in µs.
         promised_until: u64,
     },
 }
@@ -102,7 +102,7 @@ impl World {
             .map(|(client, job)| (client, &job.state))
     }
 
-    /// The permits of all jobs, each with its client and the true time until which it is promised.
+    /// All jobs' permits, each with its client and the true time until which it is guaranteed.
     pub(crate) fn held_permits(&self) -> impl Iterator<Item = (usize, &HeldPermit, u64)> {
         self.live_jobs().filter_map(|(client, state)| match state {
             JobState::Has { permit, promised_until, .. } => Some((client, permit, *promised_until)),
@@ -114,13 +114,13 @@ impl World {
         self.live_jobs().all(|(_, state)| matches!(state, JobState::Idle))
     }
 
-    /// When the faults have ended, a job waits for its permit, drops it, and stops.
+    /// Once the faults have ended, a job waits for its permit, drops it, and stops.
     pub(super) fn on_job(&mut self, client: usize, job: usize) -> Check {
         self.set_clocks(client);
         let plan = self.plan.locks.jobs.clone();
         let run = self.locks.clients[client].run;
         let before = std::mem::take(&mut self.locks.jobs[client][job]);
-        // The block drops a permit or future that the job does not keep, before the client goes on.
+        // This block drops any permit or future that the job does not keep, before the client continues.
         let state = {
             let state = before.state;
             match state {
@@ -139,7 +139,7 @@ impl World {
 
     fn job_acquires(&mut self, client: usize, plan: &JobPlan) -> JobState {
         let dice = &mut self.feature_dice;
-        // The names are also those of locks, which must not matter.
+        // These names are also used for locks, which must not matter.
         let name = LockName::new(format!("lock/{}", dice.below(plan.semaphores))).expect("a short text");
         let limit = dice.between(plan.limits);
         let weight = if dice.chance(300_000) { dice.between((1, limit)) } else { 1 };
@@ -150,7 +150,7 @@ impl World {
         })
     }
 
-    /// Every second job asks how long its permit is valid, and relies on the answer.
+    /// Every other job asks how long its permit is valid, and relies on the answer.
     fn job_goes_on(&mut self, client: usize, number: usize, mut job: Job) -> Check {
         if let JobState::Has { name, permit, promised_until } = &mut job.state {
             let now = self.now;
@@ -172,7 +172,7 @@ impl World {
         self.client_goes_on(client)
     }
 
-    /// Polls the futures of the client's jobs. Returns whether one of them was answered.
+    /// Polls the futures of the client's jobs, and returns whether any was answered.
     pub(super) fn poll_jobs(&mut self, client: usize) -> Result<bool, Violation> {
         let run = self.locks.clients[client].run;
         let mut is_answered = false;
@@ -194,7 +194,7 @@ impl World {
         Ok(is_answered)
     }
 
-    /// A user has got a guard. Sometimes it tries to mark the current period by its host's clock.
+    /// Called when a user receives a guard. Sometimes tries to mark the current period according to its host's clock.
     pub(super) fn user_marks(&mut self, client: usize, name: &LockName, token: FencingToken) {
         let marks = self.plan.locks.jobs.marks;
         let is_wanted = marks > 0 && self.unsafe_now && self.feature_dice.chance(marks);
@@ -202,7 +202,7 @@ impl World {
         let started_ms = self.now / 1_000 + self.feature_dice.below(2 * PERIOD_MS);
         let name = name.clone();
         let number = self.feature_dice.number();
-        // Some hosts have other schedules.
+        // Some hosts use different schedules.
         let (length_ms, offset_ms) = match self.plan.locks.teams.as_ref().map(|_| number % 8) {
             Some(0..3) => (PERIOD_MS / 10, 0),
             Some(3) => (PERIOD_MS, PERIOD_MS / 4),
@@ -223,7 +223,7 @@ impl World {
         self.call(Caller::Publisher, Asking::Op(op));
     }
 
-    /// Reports no outcome of a run, one, or two. The run may have lost its lock by then.
+    /// Reports zero, one or two outcomes for a run, which may have lost its lock by then.
     pub(super) fn end_run(&mut self, SetMark { session, name, number, .. }: SetMark) {
         for _ in 0..self.feature_dice.below(3) {
             let outcome = *self.feature_dice.pick(&[RunOutcome::Succeeded, RunOutcome::Failed { status: Some(1) }]);

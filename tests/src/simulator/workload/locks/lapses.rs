@@ -1,7 +1,7 @@
-//! Suspends guards that have an outage grace (C14).
+//! Suspends guards that have a grace period (C14).
 //!
-//! Most random faults that end a lease also end its session. In a *lapse*, a step of the wall clock ends the
-//! lease early, and the client then hears nothing for a while. So its session often survives.
+//! Most random faults that make a lease expire also end its session. In a *lapse*, a wall-clock step makes the lease
+//! expire early, and the client then hears nothing for a while, so its session often survives.
 
 use lock_protocol::ForceRelease;
 use lock_server::machine::Op;
@@ -12,15 +12,16 @@ use super::users::User;
 use crate::simulator::invariants::Check;
 use crate::simulator::world::{Event, World};
 
-/// Chance that a new guard meets a lapse, per million.
+/// Probability that a new guard suffers a lapse, per million.
 const LAPSES: u64 = 250_000;
-/// Chance that an operator takes a lock in a lapse, and that an administrator evicts its session.
+/// Probabilities that, during a lapse, an operator releases a lock by force, and that an administrator evicts its
+/// session.
 const FORCES: u64 = 250_000;
-/// Chance that the client is paused in a lapse, instead of cut off.
+/// Probability that the client is paused during a lapse, instead of being cut off.
 const PAUSES: u64 = 300_000;
 
 impl World {
-    /// A user of the client has got a guard.
+    /// Called when one of the client's users receives a guard.
     pub(super) fn plan_lapse(&mut self, client: usize) {
         if self.plan.locks.has_graces && self.dice.chance(LAPSES) {
             let wait = self.dice.between((0, self.plan.locks.hold_us.0));

@@ -1,9 +1,9 @@
 //! Connections between clients and members.
 //!
-//! A connection delivers packets in order. A link that is cut holds the packets back, like a
-//! transport that sends them again later. When the link is healed, they arrive in order. So a
-//! request can reach a member long after its client has left the connection. A connection that
-//! breaks loses all later packets. Each end learns of the break only if a packet can reach it.
+//! A connection delivers packets in order. A cut link holds packets back, like a transport that retransmits them later,
+//! and they arrive in order once the link is healed. A request can therefore reach a member long after its client has
+//! left the connection. A broken connection loses all later packets, and each end only learns of the break if a packet
+//! can reach it.
 
 use std::collections::VecDeque;
 
@@ -17,7 +17,7 @@ use super::LockEvent;
 use crate::simulator::invariants::Run;
 use crate::simulator::world::{Event, World};
 
-/// Number of a connection.
+/// A connection's number.
 pub(crate) type LineId = usize;
 
 /// A packet.
@@ -73,18 +73,18 @@ pub(crate) struct Line {
 }
 
 impl Line {
-    /// From now on no packet arrives, and neither end notices.
+    /// From now on no packets arrive, and neither end notices.
     pub(crate) fn silence(&mut self) {
         self.up.broken = true;
         self.down.broken = true;
     }
 }
 
-/// All connections of a run.
+/// All the connections in a run.
 #[derive(Debug, Default)]
 pub(crate) struct Lines {
     lines: Vec<Line>,
-    /// `[client][member]`: whether packets to the member and from the member are held back.
+    /// `[client][member]`: whether packets to and from the member are held back.
     blocked: Vec<Vec<(bool, bool)>>,
     pub(crate) calm: bool,
 }
@@ -116,7 +116,7 @@ impl Lines {
         self.blocked.get(client).and_then(|row| row.get(member)).copied().unwrap_or_default()
     }
 
-    /// Cuts the links of a client to these members, in one direction or both.
+    /// Cuts a client's links to these members, in one or both directions.
     pub(crate) fn block(&mut self, client: usize, members: impl Iterator<Item = usize>, (up, down): (bool, bool)) {
         for member in members {
             if self.blocked.len() <= client {
@@ -130,7 +130,7 @@ impl Lines {
         }
     }
 
-    /// The lines that match and that at least one end has open.
+    /// The matching lines that are still open at one end or both.
     pub(crate) fn open_of(&self, of: impl Fn(&Line) -> bool) -> Vec<LineId> {
         let open = |line: &Line| line.client_open || line.member_open;
         let found = self.lines.iter().enumerate().filter(|(_, line)| open(line) && of(line));
@@ -170,8 +170,7 @@ impl World {
         }
     }
 
-    /// The connection breaks. Later packets are lost, and each end learns of that if a packet can
-    /// reach it.
+    /// Breaks the connection. Later packets are lost, and each end finds out if a packet can reach it.
     pub(crate) fn break_line(&mut self, id: LineId) {
         self.send_end(id, true);
         self.send_end(id, false);
@@ -188,7 +187,7 @@ impl World {
         self.plan.locks.breaks = breaks;
     }
 
-    /// The client closes its end. The member learns of it after all earlier packets.
+    /// Closes the client's end. The member finds out after all earlier packets have arrived.
     pub(crate) fn close_at_client(&mut self, id: LineId) {
         let Some(line) = self.locks.lines.get_mut(id) else { return };
         if std::mem::take(&mut line.client_open) {
@@ -196,8 +195,8 @@ impl World {
         }
     }
 
-    /// The client cancels all its calls on a connection, and keeps it open. Returns the line that stands for it from
-    /// now on. The earlier calls still reach the member, but their answers reach nobody.
+    /// Cancels all of the client's calls on a connection, but keeps it open. Returns the line that represents it from
+    /// now on. The earlier calls still reach the member, but their answers are discarded.
     pub(crate) fn cancel_calls(&mut self, id: LineId) -> LineId {
         let Line { client, run, member, member_run, member_open, ref down, .. } = self.locks.lines.lines[id];
         let has_ended = !member_open || down.broken;
@@ -211,7 +210,7 @@ impl World {
         kept
     }
 
-    /// The member closes its end.
+    /// Closes the member's end.
     pub(crate) fn close_at_member(&mut self, id: LineId) {
         let Some(line) = self.locks.lines.get_mut(id) else { return };
         if std::mem::take(&mut line.member_open) {
@@ -219,14 +218,14 @@ impl World {
         }
     }
 
-    /// A dead process closes its ends of all connections.
+    /// Closes a dead process's end of all its connections.
     pub(crate) fn lines_of_dead_member(&mut self, index: usize) {
         for id in self.locks.lines.open_of(|line| line.member == index && line.member_open) {
             self.close_at_member(id);
         }
     }
 
-    /// Heals all links of a client. The packets that were held back arrive.
+    /// Heals all of a client's links, which delivers the packets that were held back.
     pub(crate) fn heal_lines(&mut self, client: usize) {
         if let Some(row) = self.locks.lines.blocked.get_mut(client) {
             row.clear();

@@ -1,5 +1,5 @@
-//! The lock service in the simulator: the real lock machine, ticker, revoker and retryer of each
-//! member; the real client; and users that use what the locks protect.
+//! The lock service in the simulator: each member's real lock machine, ticker, revoker and retryer, the real client,
+//! and users that access what the locks protect.
 //!
 //! ```text
 //!   users ─▶ client ─▶ line (in order, breaks as a whole) ─▶ Edge ─▶ Replica<Machine>
@@ -58,7 +58,7 @@ use strangers::Stranger;
 pub(crate) use vault::{Vault, VaultEvent};
 use watchers::Watcher;
 
-/// Number of a client process or session. Events with an earlier number are ignored.
+/// Numbers a client's processes and sessions. Events with an earlier number are ignored.
 pub(crate) type ClientRun = u64;
 
 /// The clients, their connections, and what the locks protect.
@@ -68,7 +68,7 @@ pub(crate) struct LockWorld {
     pub(crate) clients: Vec<LockClient>,
     pub(crate) lines: Lines,
     pub(crate) vaults: BTreeMap<LockName, Vault>,
-    /// The jobs of each client.
+    /// Each client's jobs.
     jobs: Vec<Vec<jobs::Job>>,
     operators: Operators,
     rules: teams::Rules,
@@ -78,26 +78,26 @@ pub(crate) struct LockWorld {
     calls: Calls,
     pub(crate) tickets: transfers::SharedTickets,
     runs: ClientRun,
-    /// The end of the run: the first user of each client acquires each lock once more.
+    /// Set at the end of the run, when each client's first user acquires every lock once more.
     probing: bool,
-    /// All clients have lost their primary at once.
+    /// Whether all clients have lost their primary at once.
     pub(crate) is_storm: bool,
 }
 
-/// An event of the lock service.
+/// A lock service event.
 #[derive(Debug)]
 pub(crate) enum LockEvent {
     /// A client process starts.
     Start(usize),
     /// A client without a session dials.
     Dial { client: usize, run: ClientRun, attempt: u64 },
-    /// The time for a dial or an open is over.
+    /// A dial or an open times out.
     DialTimeout { client: usize, run: ClientRun, attempt: u64 },
     /// A packet arrives at the member or at the client.
     Packet { line: LineId, at_member: bool, packet: Packet },
-    /// A client looks at its clocks.
+    /// A client checks its clocks.
     Time { client: usize, run: ClientRun },
-    /// The time for a dial of a client with a session is over, or the time for its TCP connect.
+    /// A dial by a client that has a session times out, or its TCP connect does.
     WelcomeTimeout { client: usize, run: ClientRun, line: LineId, is_last: bool },
     /// A local user takes its next step.
     User { client: usize, run: ClientRun, user: usize, attempt: u64 },
@@ -111,19 +111,19 @@ pub(crate) enum LockEvent {
     Recovered { client: usize, run: ClientRun, dead: SessionId, token: RecoveryToken },
     /// A request to the protected store, or its answer.
     Vault(VaultEvent),
-    /// A member's edge looks at its clock.
+    /// A member's edge checks its clock.
     EdgeTime(usize, Run),
     /// A tick closes.
     CloseTick(usize, Run),
-    /// A refused sweep is repeated.
+    /// A rejected sweep is retried.
     Sweep(usize, Run),
-    /// The program closes its session.
+    /// The application closes its session.
     Close(usize, ClientRun),
-    /// A fault of a client.
+    /// A client fault occurs.
     Fault,
-    /// The lease of a client runs out early.
+    /// A client's lease expires early.
     Lapse(usize),
-    /// The links of a client work again.
+    /// A client's links work again.
     Heal(usize),
     /// A member's handler runs.
     Handle { line: LineId, member: usize, run: Run, packet: Packet },
@@ -133,9 +133,9 @@ pub(crate) enum LockEvent {
     Administrator,
     /// A stranger acts.
     Stranger(usize),
-    /// A caller of reservations acts.
+    /// A reservation caller acts.
     Reserver(usize),
-    /// A watcher asks.
+    /// A watcher sends a request.
     Watcher(usize),
     /// A call arrives at a member.
     Call { member: usize, call: CallId, asking: Asking },
@@ -165,7 +165,7 @@ impl LockWorld {
 }
 
 impl World {
-    /// The clients start.
+    /// Starts the clients.
     pub(crate) fn begin_locks(&mut self) {
         for client in 0..self.locks.clients.len() {
             let wait = self.dice.below(500_000);
@@ -173,7 +173,7 @@ impl World {
         }
     }
 
-    /// The faults of clients begin, and the acts of operators and strangers.
+    /// Starts the client faults, and the actions of operators and strangers.
     pub(crate) fn begin_unsafe_locks(&mut self) {
         let wait = self.dice.spread(self.plan.locks.fault_every_us);
         self.schedule(wait, Event::Lock(LockEvent::Fault));
@@ -228,7 +228,7 @@ impl World {
         Ok(())
     }
 
-    /// An event waits while the process that it concerns stands still. Events keep their order.
+    /// Holds an event back while the process that it concerns is paused. Events keep their order.
     fn postpone(&mut self, event: LockEvent) -> Option<LockEvent> {
         let until = match &event {
             LockEvent::Packet { line, at_member: true, .. } => {

@@ -1,4 +1,4 @@
-//! A user that has a lock downgrades its exclusive guard, or tries to upgrade its shared one.
+//! A user that holds a lock downgrades its exclusive guard, or tries to upgrade its shared one.
 
 use lock_client::UpgradeError;
 use lock_protocol::Mode;
@@ -9,8 +9,7 @@ use crate::simulator::invariants::Violation;
 use crate::simulator::world::World;
 
 impl World {
-    /// Changes the mode of the user's guard, at random. Returns false if the user should drop its locks
-    /// instead.
+    /// Randomly changes the mode of the user's guard. Returns false if the user should drop its locks instead.
     pub(super) fn user_changes_mode(&mut self, client: usize, user: usize) -> Result<bool, Violation> {
         let chance = self.plan.locks.others.changes_mode;
         if chance == 0 || self.locks.probing || !self.lock_dice.chance(chance) {

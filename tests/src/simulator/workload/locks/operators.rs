@@ -1,4 +1,5 @@
-//! Operators: they read the lock table, and end grants that they read about, at once or much later.
+//! Simulated operators, who read the lock table and end the grants that they see there, either immediately or much
+//! later.
 
 use lock_protocol::{FencingToken, ForceRelease, LockName, Query, QueryAnswer};
 use lock_server::machine::Op;
@@ -7,21 +8,21 @@ use super::LockEvent;
 use super::calls::{Asking, Caller};
 use crate::simulator::world::{Event, World};
 
-/// Most grants that an operator remembers.
+/// Maximum number of grants that an operator remembers.
 const REMEMBERED_MAX: usize = 8;
-/// Chance that an operator acts at once on what it read, per million.
+/// Probability that an operator acts immediately on what it read, per million.
 const AT_ONCE: u64 = 500_000;
 
 /// What the operators have read.
 #[derive(Debug, Default)]
 pub(crate) struct Operators {
     grants: Vec<(LockName, FencingToken)>,
-    /// The last name of the last page, if there are more pages.
+    /// The last name on the previous page, if there are more pages.
     after: Option<LockName>,
 }
 
 impl World {
-    /// An operator acts, and plans its next act.
+    /// Performs an operator's action, and schedules the next one.
     pub(crate) fn on_operator(&mut self) {
         let Some(every_us) = self.plan.locks.others.operators_every_us.filter(|_| self.unsafe_now) else { return };
         let wait = self.lock_dice.spread(every_us);
@@ -36,7 +37,8 @@ impl World {
             5..9 => Query::Inspect { name: self.draw_name() },
             _ => Query::Forced { name: self.draw_name() },
         };
-        // About every fortieth act, as after an upgrade. It draws no random number, so other runs keep theirs.
+        // Happens on about every fortieth action, as it would after an upgrade. This draws no random number, so other
+        // runs are unaffected.
         let upgrades = matches!(query, Query::Forced { .. }) && self.now.is_multiple_of(4);
         self.call(Caller::Operator, Asking::Op(if upgrades { Op::EnableTeams } else { Op::Read(query) }));
     }

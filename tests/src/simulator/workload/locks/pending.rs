@@ -1,4 +1,4 @@
-//! A future of the client that the simulator polls itself.
+//! A client future that the simulator polls itself.
 
 use std::fmt;
 use std::pin::Pin;
@@ -14,7 +14,7 @@ impl<T> Pending<T> {
         Pending(Box::pin(future))
     }
 
-    /// The result, once. Do not poll the future after that.
+    /// Returns the result once it is ready. Do not poll the future again after that.
     pub(super) fn poll(&mut self) -> Option<T> {
         match self.0.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(result) => Some(result),

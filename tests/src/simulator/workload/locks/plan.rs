@@ -1,4 +1,4 @@
-//! The parameters of a run of the lock service.
+//! The parameters of a lock service run.
 
 use std::time::Duration;
 
@@ -14,23 +14,23 @@ use super::teams::TeamPlan;
 use super::watchers::WatchPlan;
 use crate::simulator::dice::{Dice, MILLION};
 
-/// Drawn once a run. Times are in µs, chances per million.
+/// Drawn once per run. Times are in µs, and probabilities are per million.
 #[derive(Clone, Debug)]
 pub(crate) struct LockPlan {
     pub(crate) clients: usize,
-    /// Local users of each client.
+    /// Number of local users per client.
     pub(crate) users: usize,
     pub(crate) names: u64,
-    /// Most locks that each client acquires at the end, to show that they can be acquired.
+    /// Maximum number of locks that each client acquires at the end, to show that they are available.
     pub(crate) probed_max: usize,
     pub(crate) lease_ms: u64,
-    /// Range of the clock rates of clients.
+    /// Range of the clients' clock rates.
     pub(crate) clock_rate: (u64, u64),
     pub(crate) delay_us: (u64, u64),
-    /// Chance that the transport sends a packet again. Then it and all later packets are late.
+    /// Probability that the transport retransmits a packet, which delays it and all later packets.
     pub(crate) late: u64,
     pub(crate) late_us: (u64, u64),
-    /// Chance for each packet that the connection breaks after it.
+    /// Probability that the connection breaks after any given packet.
     pub(crate) breaks: u64,
     pub(crate) think_us: (u64, u64),
     pub(crate) hold_us: (u64, u64),
@@ -42,21 +42,21 @@ pub(crate) struct LockPlan {
     pub(crate) timeout_us: (u64, u64),
     pub(crate) flush_us: (u64, u64),
     pub(crate) flush_fails: u64,
-    /// Clients have a revoke hook.
+    /// Whether clients have a revoke hook.
     pub(crate) flushes: bool,
-    /// Most locks that a client caches.
+    /// Maximum number of locks that a client caches.
     pub(crate) cache_locks: usize,
     pub(crate) fault_every_us: (u64, u64),
     pub(crate) faults: Vec<ClientFault>,
     /// Time until a new process replaces a dead client.
     pub(crate) away_us: (u64, u64),
-    /// Time for which a client's process or machine stands still.
+    /// How long a client's process or machine is paused.
     pub(crate) pause_us: (u64, u64),
     /// See [`Options::storm`](crate::simulator::Options::storm).
     pub(crate) has_storm: bool,
     /// Whether users and strangers transfer and claim locks.
     pub(crate) has_transfers: bool,
-    /// Whether most users and jobs have an outage grace.
+    /// Whether most users and jobs have a grace period.
     pub(crate) has_graces: bool,
     pub(crate) others: OthersPlan,
     pub(crate) features: FeaturePlan,
@@ -66,11 +66,11 @@ pub(crate) struct LockPlan {
     pub(crate) reservations: Option<ReservationPlan>,
 }
 
-/// Operators, strangers and limits. They have their own random numbers, so that they do not change
-/// the rest of a seed's run.
+/// Operators, strangers and limits. They have their own random source, so that they do not change the rest of a seed's
+/// run.
 #[derive(Clone, Debug)]
 pub(crate) struct OthersPlan {
-    /// Interval between two acts of an operator. `None` if there is no operator.
+    /// Interval between an operator's actions, or `None` if there is no operator.
     pub(crate) operators_every_us: Option<(u64, u64)>,
     /// Chance that an operator ends a grant by force.
     pub(crate) force: u64,
@@ -79,15 +79,15 @@ pub(crate) struct OthersPlan {
     pub(crate) stranger_think_us: (u64, u64),
     /// Chance that a user changes the mode of its guard instead of dropping it.
     pub(crate) changes_mode: u64,
-    /// Longest time until a member's handler runs.
+    /// Maximum delay before a member's handler runs.
     pub(crate) handler_us: u64,
     pub(crate) limits: Limits,
-    /// Further sessions on the connection of each client.
+    /// Number of extra sessions on each client's connection.
     pub(crate) companions: usize,
-    /// Time over which the primary asks its clients to spread their reconnects.
+    /// The interval over which the primary asks its clients to spread their reconnects.
     pub(crate) spread_us: u64,
     pub(crate) caching: Caching,
-    /// Cache mode of all acquires of the clients.
+    /// The cache mode for all of the clients' acquires.
     pub(crate) cache_mode: CacheMode,
 }
 
@@ -129,8 +129,8 @@ impl LockPlan {
         let lease_ms = *dice.pick(&[500, 500, 700, 1_000, 1_000, 2_000, 4_000]);
         let faults = Self::draw_faults(dice);
         let has_graces = seed > 130 && seed % 3 == 2;
-        // A machine that stands still uses up the margin, so the clocks of such a run have the
-        // right rate. See `clock.rs`.
+        // A machine pause uses up the safety margin, so in such a run the clocks run at the correct rate. See
+        // `clock.rs`.
         let right = faults.contains(&ClientFault::StopMachine);
         let wrong_by = if right { 0 } else { *dice.pick(&[0, 10_000, 40_000]) };
         let fast = dice.spread((20, 2_000));
@@ -151,7 +151,7 @@ impl LockPlan {
             late_us: (10_000, dice.spread((20_000, 2_000_000))),
             breaks: if dice.chance(300_000) { dice.spread((100, 10_000)) } else { 0 },
             think_us: (0, dice.spread((1_000, 1_000_000))),
-            // An outage must meet a holder.
+            // Locks must be held long enough for an outage to hit a holder.
             hold_us: if has_graces { (10_000, lease_ms * 1_000) } else { (0, dice.spread((100, 500_000))) },
             shared: *dice.pick(&[0, 200_000, 500_000, 900_000]),
             uses_vault: *dice.pick(&[0, 300_000, MILLION]),
@@ -178,7 +178,8 @@ impl LockPlan {
         }
     }
 
-    /// The outage grace of a use, from none to many leases. It needs no random number, so other runs keep theirs.
+    /// An acquisition's grace period, ranging from none to many leases. This draws no random number, so other runs are
+    /// unaffected.
     pub(super) fn grace(&self, now: u64) -> Duration {
         let tenths = if self.has_graces { [0, 3, 20, 200, 200][now as usize % 5] } else { 0 };
         Duration::from_millis(self.lease_ms * tenths / 10)

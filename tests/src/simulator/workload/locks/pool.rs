@@ -1,4 +1,4 @@
-//! The dials and spare connections of a client.
+//! A client's dials and spare connections.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +52,7 @@ impl World {
         }
     }
 
-    /// The time of a dial is over. The first timeout is that of the TCP connect, which even a paused member accepts.
+    /// Handles a dial timeout. The first timeout covers the TCP connect, which even a paused member accepts.
     pub(super) fn on_welcome_timeout(&mut self, client: usize, run: ClientRun, id: LineId, is_last: bool) -> Check {
         let has_connected = self
             .locks

@@ -1,4 +1,4 @@
-//! Recovery of dead sessions, and operators and strangers that interfere with it.
+//! Recovery of dead sessions, and the operators and strangers that interfere with it.
 
 use lock_client::cores::RecoveryEffect;
 use lock_protocol::{RecoveryReport, RecoveryStep, RecoveryToken, SessionEnd, SessionId};
@@ -10,7 +10,7 @@ use crate::simulator::invariants::Check;
 use crate::simulator::world::{Event, World};
 
 impl World {
-    /// The recovery hook starts or stops.
+    /// Starts or stops the recovery hook.
     pub(super) fn on_recovery_effect(&mut self, client: usize, effect: RecoveryEffect) {
         let it = &mut self.locks.clients[client];
         let run = it.run;
@@ -31,7 +31,7 @@ impl World {
         }
     }
 
-    /// The recovery hook returns. It recovered the dead session, or it failed.
+    /// Called when the recovery hook returns, having either recovered the dead session or failed.
     pub(crate) fn on_recovery_hook_returned(
         &mut self,
         client: usize,
@@ -57,12 +57,12 @@ impl World {
         self.client_goes_on(client)
     }
 
-    /// Whether an operator or a stranger interferes now with what dead sessions left.
+    /// Whether an operator or a stranger should now interfere with what dead sessions left behind.
     pub(super) fn meddles(&mut self) -> bool {
         self.feature_dice.chance(self.plan.locks.features.meddles)
     }
 
-    /// A stranger reports about a recovery without having done anything, or ends its session.
+    /// A stranger reports on a recovery without having done anything, or ends its session.
     pub(super) fn stranger_meddles(&mut self, stranger: usize, session: SessionId) {
         let caller = Caller::Stranger(stranger, self.locks.strangers[stranger].life());
         let rights = self.invariants.locks.retained.rights();

@@ -1,7 +1,8 @@
-//! Callers that take, extend, borrow and free reservations, with their rivals and operators.
+//! Callers that take, extend, borrow and free reservations, along with their competitors and operators.
 //!
-//! They replace the library's clients in a run, because a reserved lock does not follow the order of its queue. Their
-//! calls can be lost, repeated and late (`calls.rs`). They renew no session, so a session that is not closed expires.
+//! They replace the library's clients in a run, because a reserved lock does not follow its queue order. Their calls
+//! can be lost, duplicated and delayed (`calls.rs`). They never renew a session, so any session that is not closed
+//! expires.
 
 use lock_protocol::reservation::{Reservation, ReservationAnswer, ReservationCall, Take, TakeOver, Term};
 use lock_protocol::{
@@ -17,33 +18,34 @@ use crate::simulator::dice::Dice;
 use crate::simulator::plan::Plan;
 use crate::simulator::world::{Event, World};
 
-/// Identities and holders are few, so that takes repeat and borrowers find their reservation.
+/// There are only a few identities and holders, so that reservation requests repeat and borrowers find their
+/// reservation.
 const OWNERS: [&str; 4] = ["shop", "shop", "shop", ""];
 const HOLDERS: [&str; 3] = ["alice", "alice", "bob"];
-/// Limit of each semaphore.
+/// Each semaphore's limit.
 const LIMIT: u32 = 3;
-/// Range of the usual terms, ms.
+/// Range of the usual reservation durations, in ms.
 const TERM_MS: (u64, u64) = (1_000, 2_500);
-/// Most reservations that the callers remember. Many of them have ended.
+/// Maximum number of reservations that the callers remember. Many of them will have ended.
 const REMEMBERED_MAX: usize = 6;
-/// Number of the first request of each session.
+/// The number of each session's first request.
 const ACQUIRE: RequestNumber = RequestNumber(1);
 
-/// Drawn once a run, with its own random numbers. Chances are per million.
+/// Drawn once per run from its own random source. Probabilities are per million.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReservationPlan {
     callers: usize,
     think_us: (u64, u64),
-    /// Chances that an act is of this kind. The other acts belong to sessions.
+    /// The probability of each kind of action. The remaining actions belong to sessions.
     takes: u64,
     extends: u64,
     frees: u64,
     forces: u64,
-    /// Chances that a take has this property.
+    /// The probability that a reservation request has each property.
     permits: u64,
     take_overs: u64,
     long_terms: u64,
-    /// Most lock entries of an identity.
+    /// Maximum number of lock entries per identity.
     quota: Option<u64>,
 }
 
@@ -63,7 +65,7 @@ struct Agent {
     take: Take,
     acquire: Command,
     session: Option<SessionId>,
-    /// Whether the service has answered its first take, or its call to borrow.
+    /// Whether the service has answered its first reservation or borrow request.
     is_announced: bool,
     token: Option<FencingToken>,
     acts_left: u64,
@@ -77,7 +79,7 @@ enum Role {
 }
 
 impl Plan {
-    /// Every seventh seed has reservations. The fixed seeds of other tests are lower, or no such multiples.
+    /// Every seventh seed has reservations. The fixed seeds in other tests are either lower or not multiples of seven.
     pub(crate) fn draw_reservations(&mut self, seed: u64) {
         if seed < 520 || !seed.is_multiple_of(7) {
             return;
@@ -105,7 +107,7 @@ impl Plan {
         locks.jobs.jobs = 0;
         locks.jobs.marks = 0;
         locks.others.force /= 8;
-        // A term ends only after the cluster has served for that time.
+        // A reservation only expires once the cluster has been active for its duration.
         self.bootstraps_in_peace = true;
         self.unsafe_us = self.unsafe_us.max(10_000_000);
         if dice.chance(700_000) {
@@ -139,7 +141,7 @@ impl ReservationPlan {
     fn draw_agent(&self, dice: &mut Dice, names: &[LockName], latest: Option<&Reservation>) -> Agent {
         let role = *dice.pick(&[Role::Taker, Role::Taker, Role::Borrower, Role::Borrower, Role::Rival]);
         let mut take = self.draw_take(dice, names);
-        // Most agents want the latest reservation's name. Borrowers have its holder, and takers must wait for it.
+        // Most agents ask for the latest reservation's name. Borrowers share its holder, and takers must wait for it.
         if let Some(latest) = latest.filter(|_| dice.chance(700_000)) {
             let holder = HOLDERS.into_iter().find(|holder| (*holder == latest.holder) == (role == Role::Borrower));
             take.names[0] = latest.name.clone();
@@ -162,7 +164,7 @@ impl ReservationPlan {
         Asking::Op(Op::Reservation { call, owner: owner.to_owned(), quota: self.quota })
     }
 
-    /// A call without a session, or `None` if the act belongs to a session.
+    /// A call without a session, or `None` if the action belongs to a session.
     fn draw_call(&self, dice: &mut Dice, names: &[LockName], known: &[Reservation]) -> Option<Asking> {
         let anybody = *dice.pick(&OWNERS);
         if dice.chance(self.takes) {
@@ -190,7 +192,7 @@ impl ReservationPlan {
 }
 
 impl Agent {
-    /// Its next call. It learns of a grant by repeating its acquire.
+    /// The agent's next call. It learns of a grant by repeating its acquire.
     fn act(&mut self, plan: &ReservationPlan, dice: &mut Dice) -> Asking {
         self.acts_left -= 1;
         let Some(session) = self.session else { return self.open(dice) };
@@ -234,7 +236,7 @@ impl Agent {
             CallAnswer::Reservation(ReservationAnswer::InUse { .. } | ReservationAnswer::Recorded) => {
                 self.is_announced = true;
             }
-            // Some takers repeat their take, as after a lost answer.
+            // Some takers repeat their request, as they would after a lost answer.
             CallAnswer::Reservation(_) if !self.nonce.is_multiple_of(4) => self.acts_left = self.acts_left.min(1),
             CallAnswer::Outcomes(outcomes) => {
                 if let [Outcome::Granted { token, .. } | Outcome::PermitGranted { token, .. }] = outcomes[..] {
@@ -257,7 +259,7 @@ impl World {
         }
     }
 
-    /// A caller acts, and plans its next act.
+    /// Performs a caller's action, and schedules the next one.
     pub(super) fn on_reserver(&mut self, caller: usize) {
         let Some(plan) = self.plan.locks.reservations else { return };
         let wait = self.feature_dice.between(plan.think_us);
@@ -282,7 +284,7 @@ impl World {
         self.call(Caller::Reserver(nonce), asking);
     }
 
-    /// At the end of a run, the short terms must end without a call.
+    /// At the end of a run, the short reservations must expire without any call.
     fn free_long_reservation(&mut self, plan: &ReservationPlan) {
         let Some(machine) = self.invariants.ledger.reference().locks() else { return };
         let mut all = machine.reservations("", false, None).entries.into_iter();

@@ -6,12 +6,11 @@ use super::client::State;
 use crate::simulator::invariants::{Check, Violation};
 use crate::simulator::world::{Event, World};
 
-/// Longest time for each of these steps, µs. It is enough for many users in turn, each with a
-/// flush.
+/// Timeout for each of these steps, in µs. It is long enough for many users to take turns, each with a flush.
 const REST_BOUND_US: u64 = 90_000_000;
 
 impl World {
-    /// Ends all faults of clients and of their links.
+    /// Ends all faults in clients and their links.
     pub(crate) fn make_clients_safe(&mut self) {
         self.locks.lines.calm = true;
         self.locks.rules.lift();
@@ -34,7 +33,7 @@ impl World {
         Err(Violation::new(what, format!("{members}{clients}\n  {kept:?}")))
     }
 
-    /// Waits for each step of the end.
+    /// Waits for each of the final steps.
     pub(crate) fn locks_come_to_rest(&mut self) -> Check {
         let waiting: Vec<_> = self.waiting_users().collect();
         self.expect_rest("all who waited have their lock", |world| {
@@ -78,7 +77,7 @@ impl World {
         })
     }
 
-    /// Wakes the first user of each client, so that it acquires each lock.
+    /// Wakes each client's first user, so that it acquires every lock.
     fn poke_users(&mut self) {
         for client in 0..self.locks.clients.len() {
             let it = &self.locks.clients[client];

@@ -1,5 +1,4 @@
-//! An open session of a client: the simulator acts as the threads and the connections of the
-//! client.
+//! A client's open session, for which the simulator stands in for the client's threads and connections.
 
 use lock_client::cores::{ClerkEffect, ClerkEvent, ClientEffect, HookCall, PoolEffect, SessionEvent, Stage};
 use lock_protocol::{Mail, Refusal, RenewedWaits, SessionNotices};
@@ -10,14 +9,14 @@ use super::{ClientRun, LockEvent};
 use crate::simulator::invariants::{Check, is_paid};
 use crate::simulator::world::{Event, World};
 
-/// A hook that failed, or that found no lease, is called again after this time, µs.
+/// Delay in µs before retrying a hook that failed or found no lease.
 const HOOK_PAUSE_US: u64 = 50_000;
-/// Chance that a notice comes once more, per million, and when, µs. Late notices must do no harm.
+/// Probability per million that a notice is duplicated, and the duplicate's delay in µs. Late notices must be harmless.
 const NOTICE_REPEATED: u64 = 100_000;
 const REPEATED_AFTER_US: (u64, u64) = (100, 3_000_000);
 
 impl World {
-    /// The member repeats a call that was not answered in time, and both may arrive.
+    /// The member retries a call that was not answered in time, and both copies may arrive.
     fn repeat_notice(&mut self, line: LineId, packet: &Packet) {
         if self.unsafe_now && self.lock_dice.chance(NOTICE_REPEATED) {
             let wait = self.lock_dice.spread(REPEATED_AFTER_US);
@@ -166,7 +165,7 @@ impl World {
 
     // ----- effects
 
-    /// Lets users, close and clerk go on as far as they can, and plans the next look at the clock.
+    /// Lets the users, the close and the clerk make as much progress as they can, and schedules the next clock check.
     pub(crate) fn client_goes_on(&mut self, client: usize) -> Check {
         self.set_clocks(client);
         loop {

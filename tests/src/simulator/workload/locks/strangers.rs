@@ -1,8 +1,7 @@
-//! Strangers: clients that break the rules for clients. They send each request in a submission of
-//! its own, in any order, and repeat it. They cancel requests before sending them, release locks
-//! that they do not hold, and renew no session.
+//! Strangers: clients that break the client rules. They send each request in its own submission, in any order, and
+//! repeat it. They cancel requests before sending them, release locks that they do not hold, and never renew a session.
 //!
-//! They may harm themselves, but not others. All invariants of the service hold.
+//! They may harm themselves, but not others. All of the service's invariants must still hold.
 
 use lock_protocol::{
     ClientIdentity, Command, FencingToken, LockName, Mode, Open, OpenWith, Outcome, RecoveryAnswer, Refusal, Request,
@@ -16,17 +15,17 @@ use super::feature_plan::draw_set;
 use crate::simulator::dice::Dice;
 use crate::simulator::world::{Event, World};
 
-/// Most requests and grants that a stranger remembers.
+/// Maximum number of requests and grants that a stranger remembers.
 const REMEMBERED_MAX: usize = 12;
 /// Locks that only strangers use.
 const OWN_NAMES: u64 = 12;
-/// First of the request numbers that are used once, for requests that are always refused.
+/// The first of the single-use request numbers, for requests that are always rejected.
 const WASTED: u64 = 1 << 40;
 
 /// A stranger.
 #[derive(Debug, Default)]
 pub(crate) struct Stranger {
-    /// Number of sessions that it asked for.
+    /// Number of sessions that it has requested.
     life: u64,
     nonce: u128,
     session: Option<SessionId>,
@@ -40,7 +39,7 @@ pub(crate) struct Stranger {
 }
 
 impl Stranger {
-    /// Number of sessions that it asked for.
+    /// Number of sessions that it has requested.
     pub(super) fn life(&self) -> u64 {
         self.life
     }
@@ -60,7 +59,7 @@ impl Stranger {
         self.held.drain(..self.held.len().saturating_sub(REMEMBERED_MAX));
     }
 
-    /// A new request, or an old one again.
+    /// Draws a new request, or repeats an old one.
     fn draw(&mut self, dice: &mut Dice, names: &[LockName]) -> Request {
         if let Some(late) = self.late.take_if(|_| dice.chance(700_000)) {
             return late;
@@ -83,7 +82,7 @@ impl Stranger {
         Request { number: self.next_number(), command }
     }
 
-    /// Turns some requests for a lock into requests for a lock set.
+    /// Turns some single-lock requests into lock set requests.
     fn widen(&self, mut request: Request, dice: &mut Dice, chance: u64, names: &[LockName]) -> Request {
         let is_new = request.number.0 == self.last_number && self.sent.iter().all(|it| it.number != request.number);
         if is_new && matches!(request.command, Command::Acquire { .. }) && dice.chance(chance) {
@@ -92,7 +91,7 @@ impl Stranger {
         request
     }
 
-    /// The cancel of a request that is sent later.
+    /// Cancels a request that has not been sent yet.
     fn cancel_ahead(&mut self, name: LockName, mode: Mode) -> Request {
         let command = match self.held.last() {
             Some((held, token)) if mode == Mode::Shared => {
@@ -106,7 +105,7 @@ impl Stranger {
         Request { number: self.next_number(), command: Command::Cancel { name, acquire } }
     }
 
-    /// A release, downgrade or upgrade of a grant that the stranger has, had, or never had.
+    /// A release, downgrade or upgrade of a grant that the stranger holds, once held, or never held.
     fn draw_release(&mut self, dice: &mut Dice, name: LockName, mode: Mode) -> Command {
         let (name, token) = dice.pick_or_none(&self.held).cloned().unwrap_or((name, FencingToken(1)));
         let token = if dice.chance(150_000) { FencingToken(token.0.saturating_sub(1)) } else { token };
@@ -129,7 +128,7 @@ fn draw_name(dice: &mut Dice, names: &[LockName]) -> LockName {
 }
 
 impl World {
-    /// A stranger acts, and plans its next act.
+    /// Performs a stranger's action, and schedules the next one.
     pub(crate) fn on_stranger(&mut self, stranger: usize) {
         if !self.unsafe_now {
             return;
@@ -168,7 +167,7 @@ impl World {
         self.call(caller, Asking::Submission(submission));
     }
 
-    /// Uses the last nonce again if it opened no session.
+    /// Reuses the last nonce if it did not open a session.
     fn stranger_opens(&mut self, stranger: usize) {
         let dice = &mut self.lock_dice;
         let it = &mut self.locks.strangers[stranger];

@@ -1,7 +1,7 @@
 //! Owners, quotas and access rules, and an administrator who evicts sessions, deletes marks and
 //! raises the tokens.
 //!
-//! Quotas and denials apply only while faults happen, so that every client is served at the end.
+//! Quotas and denials only apply while faults are active, so that every client is served at the end.
 
 use lock_protocol::{Command, FencingToken, LockName, Nesting, OpenWith, Quota, SessionId, SessionOptions};
 use lock_server::machine::Op;
@@ -11,29 +11,29 @@ use super::calls::{Asking, Caller};
 use crate::simulator::dice::{Dice, MILLION};
 use crate::simulator::world::{Event, World};
 
-/// Identities of clients. A client without a certificate has the empty one.
+/// Client identities. A client without a certificate has the empty identity.
 const OWNERS: [&str; 4] = ["shop", "shop", "mail", ""];
 /// A year in µs.
 const YEAR_US: u64 = 31_556_952_000_000;
-/// The right wall-clock time at the start of a run, in µs since 1970.
+/// The correct wall-clock time at the start of a run, in µs since 1970.
 const TODAY_US: u64 = 56 * YEAR_US;
-/// Readings of wrong clocks: 1970, 2100, 9999, and the times around the limit of a raise.
+/// Readings from incorrect clocks: 1970, 2100, 9999, and times around the limit of a raise.
 const WRONG_US: [u64; 6] = [0, 130 * YEAR_US, 8029 * YEAR_US, (1 << 52) - 1, 1 << 52, u64::MAX];
 
-/// Drawn once a run, with its own random numbers. Chances are per million.
+/// Drawn once per run from its own random source. Probabilities are per million.
 #[derive(Clone, Debug)]
 pub(crate) struct TeamPlan {
-    /// Whether sessions have owners. Otherwise the cluster begins like one of the first version.
+    /// Whether sessions have owners. If not, the cluster starts out like one running the first version.
     has_owners: bool,
-    /// Interval between two acts of the administrator, µs.
+    /// Interval between the administrator's actions, in µs.
     every_us: (u64, u64),
-    /// Chance that an act is an eviction, and that an eviction does not wait for the lease.
+    /// Probabilities that an action is an eviction, and that an eviction does not wait for the lease.
     evicts: u64,
     evicts_now: u64,
-    /// Chance that new rules have a quota for a resource, and that they deny a name.
+    /// Probabilities that new rules set a quota for a resource, and that they deny a name.
     limits: u64,
     denies: u64,
-    /// Chance that an act raises the tokens.
+    /// Probability that an action raises the tokens.
     raises: u64,
 }
 
@@ -53,12 +53,12 @@ impl TeamPlan {
     }
 }
 
-/// The access rules of all members.
+/// The access rules, which all members share.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Rules {
     /// Number of changes so far.
     pub(super) version: u64,
-    /// Quota of each owner.
+    /// Each owner's quota.
     pub(super) quota: Quota,
     /// Name that no client may acquire.
     denied: Option<LockName>,
@@ -82,7 +82,7 @@ impl Rules {
     }
 }
 
-/// The owner that belongs to a nonce or to the number of a client.
+/// The owner for a nonce or a client number.
 pub(super) fn owner_of(number: usize) -> String {
     OWNERS[number % OWNERS.len()].to_owned()
 }
@@ -105,13 +105,13 @@ impl World {
             (Op::Request { session, floor, request }, Some(quota)) => {
                 Op::RequestWithin { session, floor, request, quota }
             }
-            // Values are rare and small, so they would hardly reach the whole quota.
+            // Values are rare and small, so they would hardly ever reach the full quota.
             (Op::Publish(publish), Some(quota)) => Op::PublishWithin { publish, quota: quota / 8 },
             (op, _) => op,
         }
     }
 
-    /// The administrator acts, and plans its next act.
+    /// Performs the administrator's action, and schedules the next one.
     pub(super) fn on_administrator(&mut self) {
         let Some(plan) = self.plan.locks.teams.clone().filter(|_| self.unsafe_now) else { return };
         let wait = self.feature_dice.spread(plan.every_us);
@@ -141,8 +141,8 @@ impl World {
         self.call(Caller::Operator, Asking::Op(op));
     }
 
-    /// Raises the tokens to the reading of one clock. A server asks a majority of the clocks, but any
-    /// floor must be safe at any time.
+    /// Raises the tokens to a single clock's reading. A real server consults a majority of the clocks, but any floor
+    /// must be safe at any time.
     pub(super) fn raise_tokens(&mut self) {
         let dice = &mut self.feature_dice;
         let floor = match dice.chance(MILLION / 4) {
@@ -152,7 +152,7 @@ impl World {
         self.call(Caller::Operator, Asking::Op(Op::RaiseTokens { floor }));
     }
 
-    /// A new quota can be below the current use.
+    /// A new quota may be below the current usage.
     fn change_rules(&mut self, plan: &TeamPlan, name: LockName) {
         let dice = &mut self.feature_dice;
         let clients = self.plan.locks.clients as u64;

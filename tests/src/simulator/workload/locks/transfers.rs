@@ -1,4 +1,5 @@
-//! Users that pass their locks on. Any user may claim a recent ticket, so tickets are used twice, late or never.
+//! Users that transfer their locks. Any user may claim a recent ticket, so tickets end up being used twice, late or
+//! never.
 
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -20,16 +21,16 @@ use crate::simulator::world::World;
 const CHANCE: u64 = 400_000;
 const FAULT_EVERY_US: (u64, u64) = (100_000, 2_000_000);
 const WITHIN_MS: (u64, u64) = (100, 1_500);
-/// Number of the latest tickets that users claim.
+/// How many of the most recent tickets users choose from.
 const RECENT: usize = 2;
 
-/// What the users have done with tickets. Their futures add to it.
+/// What the users have done with tickets, as recorded by their futures.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SharedTickets(Arc<Mutex<Tickets>>);
 
 #[derive(Debug, Default)]
 pub(crate) struct Tickets {
-    /// Each ticket with the token of its sender.
+    /// Each ticket, with its sender's token.
     issued: Vec<(Ticket, u64)>,
     pub(crate) transfers: Vec<(LockName, Transfer)>,
     pub(crate) claims: Vec<(LockName, Claim)>,
@@ -42,8 +43,8 @@ impl SharedTickets {
 }
 
 impl Plan {
-    /// In most runs, faults and other features leave few single exclusive guards that a user could transfer.
-    /// A fifth of the runs with transfers still keeps its plan, so that transfers also meet frequent faults.
+    /// In most runs, faults and other features leave few single exclusive guards that a user could transfer. A fifth of
+    /// the runs with transfers keep their plan anyway, so that transfers are also tested under frequent faults.
     pub(crate) fn make_room_for_transfers(&mut self, seed: u64) {
         let locks = &mut self.locks;
         if locks.has_transfers && seed % 25 != 9 {
@@ -62,7 +63,7 @@ impl World {
         self.plan.locks.has_transfers && self.unsafe_now && self.feature_dice.chance(CHANCE)
     }
 
-    /// Begins the transfer of the user's guard, at random. Returns false if the user keeps it.
+    /// Randomly starts transferring the user's guard. Returns false if the user keeps it.
     pub(super) fn user_transfers(&mut self, client: usize, user: usize) -> bool {
         if !self.uses_ticket() {
             return false;
@@ -91,7 +92,7 @@ impl World {
         true
     }
 
-    /// The claim of a recent ticket, at random.
+    /// Randomly claims a recent ticket.
     pub(super) fn draw_claim(&mut self, client: usize) -> Option<PendingGuards> {
         let tickets = self.uses_ticket().then(|| self.locks.tickets.clone())?;
         let (ticket, from) = tickets.lock().issued.iter().nth_back(self.feature_dice.index(RECENT))?.clone();
@@ -105,7 +106,8 @@ impl World {
         }))
     }
 
-    /// Turns some requests of a stranger into transfers and claims. The number decides, so repetitions are equal.
+    /// Turns some of a stranger's requests into transfers and claims. The request number decides, so retries are
+    /// identical.
     pub(super) fn tickets_of_stranger(&self, submission: &Submission) -> Vec<(RequestNumber, TicketUse)> {
         let ticket = |Request { number, command }: &Request| {
             let secret = TicketSecret([u8::from(number.0.is_multiple_of(5)); 16]);

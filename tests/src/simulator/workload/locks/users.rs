@@ -1,5 +1,4 @@
-//! Local users: each acquires one lock or a set of locks, waits, uses what it has, and drops the
-//! guards.
+//! Local users, each of which acquires a lock or a lock set, waits for it, uses it, and drops the guards.
 
 use lock_client::LockGuard;
 use lock_client::cores::{GuardKey, SimulatedClient};
@@ -13,14 +12,14 @@ use crate::simulator::invariants::Check;
 use crate::simulator::invariants::lock_guards::Sight;
 use crate::simulator::world::{Event, World};
 
-/// Pause after an acquire that was refused, µs.
+/// Delay after a rejected acquire, in µs.
 const REFUSED_PAUSE_US: u64 = 10_000;
 
 /// A local user.
 #[derive(Debug, Default)]
 pub(crate) struct User {
     pub(crate) attempt: u64,
-    /// Its last acquire was for a lock set.
+    /// Whether its last acquire was for a lock set.
     wants_set: bool,
     pub(crate) state: UserState,
 }
@@ -34,10 +33,10 @@ pub(crate) enum UserState {
     Has(Held),
 }
 
-/// A wait for one lock, for a set of them, or for an upgrade. `None` if it was refused.
+/// A wait for a lock, a lock set or an upgrade, which yields `None` if it is rejected.
 pub(crate) type PendingGuards = Pending<Option<Vec<LockGuard>>>;
 
-/// The locks that a user has.
+/// The locks that a user holds.
 #[derive(Debug)]
 pub(crate) struct Held {
     pub(super) guards: Vec<HeldGuard>,
@@ -51,7 +50,7 @@ pub(crate) struct Held {
 pub(super) struct HeldGuard {
     pub(super) guard: LockGuard,
     sight: Sight,
-    /// True time until which the guard has reported to be valid, µs. 0 if the user has not asked.
+    /// The true time until which the guard has reported being valid, in µs, or 0 if the user has not asked.
     promised_until: u64,
 }
 
@@ -80,7 +79,7 @@ impl User {
         held.iter().map(|held| (held.guard.name(), SimulatedClient::key_of(&held.guard)))
     }
 
-    /// Its guards, and the true time until which each has reported to be valid, µs.
+    /// Its guards, and the true time until which each has reported being valid, in µs.
     pub(crate) fn promises(&self) -> impl Iterator<Item = (&LockName, GuardKey, u64)> {
         let held = if let UserState::Has(held) = &self.state { held.guards.as_slice() } else { &[] };
         held.iter().map(|held| (held.guard.name(), SimulatedClient::key_of(&held.guard), held.promised_until))
@@ -95,7 +94,7 @@ impl User {
     }
 }
 
-/// How far a user is with its locks.
+/// How far a user has got with its locks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
     Begins,
@@ -138,7 +137,7 @@ impl World {
         }
     }
 
-    /// The locks that the user wants next, or `None` if it rests.
+    /// The locks that the user wants next, or `None` if it is resting.
     fn draw_locks(&mut self, client: usize, user: usize) -> Option<LockSet> {
         if self.locks.probing {
             let probed = self.locks.clients[client].probed;
@@ -186,7 +185,7 @@ impl World {
         self.client_goes_on(client)
     }
 
-    /// The user waits, perhaps only for a limited time.
+    /// Makes the user wait, possibly with a timeout.
     pub(super) fn user_waits(&mut self, client: usize, user: usize, pending: PendingGuards) {
         let it = &mut self.locks.clients[client];
         it.users[user].state = UserState::Waits(pending);
@@ -198,7 +197,7 @@ impl World {
         }
     }
 
-    /// Polls the futures of all users that wait. Returns whether one of them was answered.
+    /// Polls the futures of all waiting users, and returns whether any was answered.
     pub(super) fn poll_users(&mut self, client: usize) -> Result<bool, crate::simulator::invariants::Violation> {
         let mut is_answered = false;
         for user in 0..self.locks.clients[client].users.len() {
@@ -221,11 +220,11 @@ impl World {
         }
     }
 
-    /// The user drops what it has or waits for, and wants something else later.
+    /// The user drops whatever it holds or is waiting for, and asks for something else later.
     fn user_rests(&mut self, client: usize, user: usize, pause_us: u64) {
         let it = &mut self.locks.clients[client].users[user];
         it.attempt += 1;
-        // Dropping a guard or a future acts on the client.
+        // Dropping a guard or a future has side effects on the client.
         drop(std::mem::take(&mut it.state));
         let wait = self.dice.between(self.plan.locks.think_us);
         self.user_later(client, user, wait + pause_us);
@@ -264,8 +263,8 @@ impl World {
         self.check_new_guards(client, user)
     }
 
-    /// Every second user asks how long its guards are valid, and relies on the answer. The others only
-    /// ask whether they are valid.
+    /// Every other user asks how long its guards are valid, and relies on the answer. The rest only ask whether they
+    /// are valid.
     fn user_reads_validity(&mut self, client: usize, user: usize) {
         let now = self.now;
         let it = &mut self.locks.clients[client];
@@ -280,7 +279,7 @@ impl World {
         }
     }
 
-    /// The user reads what a single exclusive lock protects, or only holds its locks.
+    /// The user reads what a single exclusive lock protects, or merely holds its locks.
     fn user_begins(&mut self, client: usize, user: usize) {
         let uses = self.dice.chance(self.plan.locks.uses_vault);
         let hold = self.dice.spread((self.plan.locks.hold_us.0.max(1), self.plan.locks.hold_us.1));
@@ -313,7 +312,7 @@ impl World {
         self.user_later(ask.client, ask.user, wait);
     }
 
-    /// The user looks at its guards, and writes, changes the mode, or drops them.
+    /// The user checks its guards, and then writes, changes their mode, or drops them.
     fn user_acts(&mut self, client: usize, user: usize) -> Check {
         self.user_reads_validity(client, user);
         let it = &mut self.locks.clients[client];

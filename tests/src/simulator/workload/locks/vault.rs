@@ -1,9 +1,9 @@
 //! What a lock protects: a counter in a store that checks fencing tokens.
 //!
-//! A user with an exclusive guard reads the counter and writes the next number. Both requests carry
-//! the guard's fencing token, and the store refuses a token that is smaller than one it has seen.
-//! The user checks its guard before it writes. But it may stand still between the check and the
-//! write until its lease is over. Then only the token prevents the write.
+//! A user with an exclusive guard reads the counter and writes the next number. Both requests carry the guard's fencing
+//! token, and the store rejects a token that is lower than one it has already seen. The user checks its guard before
+//! writing, but it may be paused between the check and the write until its lease has expired. In that case, only the
+//! token prevents the write.
 
 use lock_protocol::{FencingToken, LockName, SessionId};
 
@@ -36,7 +36,7 @@ pub(crate) struct Ask {
 /// The steps of a request and its answer.
 #[derive(Debug)]
 pub(crate) enum VaultEvent {
-    /// The request leaves, if its process still runs.
+    /// The request is sent, if its process is still running.
     Depart {
         client: usize,
         ask: Ask,
@@ -44,7 +44,7 @@ pub(crate) enum VaultEvent {
     Arrive {
         ask: Ask,
     },
-    /// The number, or `None` if the token was refused.
+    /// The number, or `None` if the token was rejected.
     Answer {
         client: usize,
         ask: Ask,
@@ -53,7 +53,7 @@ pub(crate) enum VaultEvent {
 }
 
 impl World {
-    /// A user decides to send a request. It leaves a moment later.
+    /// Called when a user decides to send a request, which is sent a moment later.
     pub(crate) fn ask_vault(&mut self, ask: Ask) {
         let descheduled = self.unsafe_now && self.dice.chance(30_000);
         let longest = self.plan.locks.lease_ms * 3_000;

@@ -16,17 +16,16 @@ use crate::simulator::dice::Dice;
 use crate::simulator::invariants::Check;
 use crate::simulator::world::{Event, World};
 
-/// Interval between two questions of a watcher after the faults, µs. Longer than any answer takes
-/// then.
+/// Interval between a watcher's requests after the faults, in µs. By then, no answer takes this long.
 const CALM_ASK_US: u64 = 200_000;
-/// Most grants that a watcher remembers.
+/// Maximum number of grants that a watcher remembers.
 const REMEMBERED_MAX: usize = 8;
 
-/// Drawn once a run, with its own random numbers, so that runs without watchers stay as they are.
+/// Drawn once per run from its own random source, so that runs without watchers are unaffected.
 #[derive(Clone, Debug)]
 pub(crate) struct WatchPlan {
     pub(crate) watchers: usize,
-    /// Interval between two questions of a watcher, µs. An answer that takes longer is ignored.
+    /// Interval between a watcher's requests, in µs. An answer that takes longer is ignored.
     ask_every_us: (u64, u64),
     /// Chance that a watcher publishes a value instead, per million.
     publishes: u64,
@@ -45,7 +44,7 @@ impl WatchPlan {
 #[derive(Debug)]
 pub(crate) struct Watcher {
     watching: Watching,
-    /// Number of its questions.
+    /// Number of requests that it has sent.
     asked: u64,
     /// Grants that it has seen.
     grants: Vec<(SessionId, LockName, FencingToken)>,
@@ -76,7 +75,7 @@ impl Watcher {
 }
 
 impl World {
-    /// A watcher asks, and plans its next question.
+    /// Sends a watcher's request, and schedules the next one.
     pub(super) fn on_watcher(&mut self, watcher: usize) {
         let wait = match self.unsafe_now {
             true => self.feature_dice.spread(self.plan.locks.watches.ask_every_us),
@@ -104,10 +103,10 @@ impl World {
         true
     }
 
-    /// A member is asked to read or to fetch.
+    /// Handles a read or fetch request on a member.
     pub(super) fn on_watch_question(&mut self, index: usize, call: CallId, question: WatchQuestion) {
         match question {
-            // As in the server, an op that changes nothing is executed before the page is read.
+            // As in the server, a no-op is executed before the page is read.
             WatchQuestion::Read(read) => {
                 let barrier = Op::Read(Query::Kept { after: None, limit: 1 }).encode();
                 self.submit_command(index, barrier, false, Asked::Page(call, read));
@@ -124,7 +123,7 @@ impl World {
         }
     }
 
-    /// The op before a page was executed or refused.
+    /// Called when the op that precedes a page has been executed or rejected.
     pub(super) fn on_page_due(
         &mut self,
         index: usize,
@@ -154,7 +153,7 @@ impl World {
         Ok(LocksPage { op: machine.applied(), locks, more, position })
     }
 
-    /// A watcher gets the answer to one of its questions. It ignores answers to earlier ones.
+    /// Delivers the answer to a watcher's request. Answers to earlier requests are ignored.
     pub(super) fn watcher_hears(
         &mut self,
         watcher: usize,
