@@ -23,7 +23,9 @@ struct Arguments {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if arguments.list {
-        SCENARIOS.iter().for_each(|scenario| println!("{:>2} {}", scenario.number, scenario.name));
+        for scenario in &SCENARIOS {
+            println!("{:>2} {}", scenario.number, scenario.name);
+        }
         return ExitCode::SUCCESS;
     }
     if let Some(unknown) =

@@ -141,7 +141,9 @@ impl Calls {
             self.recorder.end(SessionId(session), since, false);
         }
         let mut history = self.recorder.history();
-        self.permits.values().for_each(|permit| history.add_permit(SEMAPHORE, *permit));
+        for permit in self.permits.values() {
+            history.add_permit(SEMAPHORE, *permit);
+        }
         history.merge(self.starts.clone());
         history
     }
@@ -244,7 +246,9 @@ mod tests {
             let mut calls = Calls::default();
             calls.enter(1, &Said::Permit { op: 0, permit: permit(5, 10, 30) });
             calls.enter(1, &Said::Valid { op: 0, until: 90 });
-            freed.iter().for_each(|at| calls.enter(1, &Said::Freed { op: 0, at: *at }));
+            if let Some(at) = freed {
+                calls.enter(1, &Said::Freed { op: 0, at });
+            }
             calls.enter(2, &Said::Permit { op: 0, permit: permit(6, next, 200) });
             check(&calls.end(), View::Users).is_ok()
         };

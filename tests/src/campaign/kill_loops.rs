@@ -43,9 +43,10 @@ impl Scene<'_> {
         let mut ledger = Ledger::start(&self.crew.endpoints).await?;
         let mut returns = Vec::new();
         for number in 0..loops.kills + at_once {
-            let (fault, victims) = match number < loops.kills {
-                true => (Fault::Kill, vec![*self.dice.pick(&all)]),
-                false => (Fault::KillAll, all.clone()),
+            let (fault, victims) = if number < loops.kills {
+                (Fault::Kill, vec![*self.dice.pick(&all)])
+            } else {
+                (Fault::KillAll, all.clone())
             };
             self.progress().await?;
             ledger.take().await?;

@@ -267,10 +267,12 @@ impl<'a> Scene<'a> {
                 vec![Undo::Launch(member)]
             }
             outage if outage.is_outage() => self.black_out(outage).await?,
-            list if list.is_of_list() => match self.change_list(list).await? {
-                true => Vec::new(),
-                false => return Ok(Vec::new()),
-            },
+            list if list.is_of_list() => {
+                if !self.change_list(list).await? {
+                    return Ok(Vec::new());
+                }
+                Vec::new()
+            }
             lasting if lasting.is_lasting() => self.afflict(lasting, member, slot)?,
             network => self.warp(network, member, slot),
         };
@@ -428,7 +430,9 @@ impl<'a> Scene<'a> {
     /// Restarts members whose disk was full, and accepts the exit of removed members. Any other exit is a violation.
     fn explain_end(&mut self, id: u64, status: ExitStatus) -> Checked<()> {
         let log = std::fs::read_to_string(self.cluster.log(id))?;
-        if let Some(view) = farewell(&log).filter(|_| self.asked_about.contains(&id)) {
+        if let Some(view) = farewell(&log)
+            && self.asked_about.contains(&id)
+        {
             self.note(&format!("member {id} ended because view {view} does not list it"));
             self.dismissed.insert(id, view);
         } else if self.starved.contains(&id) {

@@ -125,7 +125,9 @@ impl Network {
     /// Applies these faults and restores all other links.
     pub(crate) fn shape(&self, shape: &Shape) {
         let mut wires = self.wires();
-        wires.iter_mut().for_each(|wire| wire.link = Link::default());
+        for wire in wires.iter_mut() {
+            wire.link = Link::default();
+        }
         for ((from, to), link) in shape {
             wires[at(*from, *to)].link = *link;
         }

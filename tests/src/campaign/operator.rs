@@ -65,7 +65,8 @@ pub(super) async fn ask(endpoints: Vec<String>, tls: Option<Tls>, change: Member
             }
             let status = timeout(ANSWER_MAX, member_status(endpoint, tls.as_ref())).await;
             if let Ok(Ok(status)) = status
-                && let Some(view) = status.view.filter(|_| status.serving)
+                && status.serving
+                && let Some(view) = status.view
                 && is_made(&change, &numbers(&view))
             {
                 return view.id;
@@ -212,9 +213,10 @@ impl Scene<'_> {
                 let is_served = self.served_list().await.is_some();
                 let live = self.cluster.live();
                 let listed = self.cluster.listed();
-                let wrong = match is_served {
-                    true => format!("{live:?} run, but the members are {listed:?}"),
-                    false => format!("none of {live:?} serves in the latest view, or a member does not answer"),
+                let wrong = if is_served {
+                    format!("{live:?} run, but the members are {listed:?}")
+                } else {
+                    format!("none of {live:?} serves in the latest view, or a member does not answer")
                 };
                 return Err(Failure::Wrong(format!("the faults are over, but within {DEADLINE:?} {wrong}")));
             }

@@ -71,7 +71,9 @@ impl Scene<'_> {
             wait = self.cluster.restore(survivor, wait)?;
             self.launch(survivor)?;
         }
-        self.ground.network().iter().for_each(|network| network.heal());
+        if let Some(network) = self.ground.network() {
+            network.heal();
+        }
         self.note(&format!("members {others:?} start without their data"));
         for member in others {
             if fault == Fault::RestoreAlone {

@@ -216,7 +216,9 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>, has_many_clien
             ));
         }
     }
-    scene.clients.iter().for_each(|client| client.finish());
+    for client in &scene.clients {
+        client.finish();
+    }
     let runs = match commands {
         Some(commands) => commands.end().await?,
         None => Runs::default(),

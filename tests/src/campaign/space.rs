@@ -150,8 +150,5 @@ fn run(program: &str, arguments: &[&str]) -> Checked<()> {
     let failed = |why: &str| Failure::Wrong(format!("{program} {}: {}", arguments.join(" "), why.trim()));
     let output = Command::new(program).args(arguments).stdin(Stdio::null()).output();
     let output = output.map_err(|error| failed(&error.to_string()))?;
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(failed(&String::from_utf8_lossy(&output.stderr))),
-    }
+    if output.status.success() { Ok(()) } else { Err(failed(&String::from_utf8_lossy(&output.stderr))) }
 }

@@ -181,7 +181,9 @@ impl Cluster {
 
     /// Adds a flag for all future member starts.
     pub fn add_flag(&mut self, flag: &str) {
-        self.launcher.extra.iter_mut().for_each(|flags| flags.push(flag.to_owned()));
+        for flags in &mut self.launcher.extra {
+            flags.push(flag.to_owned());
+        }
     }
 
     /// Sets `forward-listen` on all members and spares, and returns those addresses. Call it before the first start.
@@ -370,9 +372,10 @@ impl Cluster {
         loop {
             for id in ids {
                 if let Some(status) = self.has_ended(*id) {
-                    return match status.signal() == Some(Signal::ABORT.as_raw()) {
-                        true => Ok(*id),
-                        false => wrong(format!("member {id} ended with {status}, not at its break point")),
+                    return if status.signal() == Some(Signal::ABORT.as_raw()) {
+                        Ok(*id)
+                    } else {
+                        wrong(format!("member {id} ended with {status}, not at its break point"))
                     };
                 }
             }
@@ -447,7 +450,9 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        self.outputs.values().for_each(Output::unblock);
+        for output in self.outputs.values() {
+            output.unblock();
+        }
         LAST_WORDS.set(self.launcher.last_words());
     }
 }

@@ -36,9 +36,10 @@ impl Hosts {
         std::fs::write(dir.path().join("host.c"), include_str!("host.c"))?;
         let flags = ["-std=c23", "-shared", "-fPIC", "-O1", "-o", "host.so", "host.c", "-ldl"];
         let compiled = Command::new("cc").args(flags).current_dir(&dir).output()?;
-        match compiled.status.success() {
-            true => Ok(Hosts { dir }),
-            false => wrong(format!("cc cannot compile host.c: {}", String::from_utf8_lossy(&compiled.stderr))),
+        if compiled.status.success() {
+            Ok(Hosts { dir })
+        } else {
+            wrong(format!("cc cannot compile host.c: {}", String::from_utf8_lossy(&compiled.stderr)))
         }
     }
 

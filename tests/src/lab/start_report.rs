@@ -124,12 +124,12 @@ impl Return {
         let caught_up_fits = in_time(caught_up.elapsed)
             && caught_up.first_ack.is_none_or(|time| time <= caught_up.elapsed)
             && caught_up.executed_op >= executed_before;
-        match found_fits && got_what_it_lacked && caught_up_fits {
-            true => Ok(()),
-            false => wrong(format!(
-                "after {since_start:?}, with memory {remembers}, op {executed_before} executed before, a member cannot report {self:?}"
-            )),
+        if found_fits && got_what_it_lacked && caught_up_fits {
+            return Ok(());
         }
+        wrong(format!(
+            "after {since_start:?}, with memory {remembers}, op {executed_before} executed before, a member cannot report {self:?}"
+        ))
     }
 }
 

@@ -370,23 +370,33 @@ impl Protocol for ViewModel {
         let can_elect = member.view < bounds.views && member.waiting.is_empty();
         match member.rank {
             Rank::Backup | Rank::Retired if can_elect => {
-                helpers(count, index, quorum - 1).for_each(|set| offer(Act::Stand, set));
+                for set in helpers(count, index, quorum - 1) {
+                    offer(Act::Stand, set);
+                }
             }
             Rank::Primary { is_serving } if can_elect => {
                 let may_change = bounds.losses > 0 || !matches!(bounds.scene, Scene::Serving { .. } | Scene::Witness);
                 if is_serving && may_change && bounds.grain >= Grain::Election {
-                    helpers(count, index, quorum - 1).for_each(|set| offer(Act::Change, set));
+                    for set in helpers(count, index, quorum - 1) {
+                        offer(Act::Change, set);
+                    }
                 }
                 for other in (0..count).filter(|other| *other != index) {
                     if spent[REMOVALS] < bounds.removals {
-                        helpers(count, index, quorum - 1).for_each(|set| offer(Act::Remove(other as u8 + 1), set));
+                        for set in helpers(count, index, quorum - 1) {
+                            offer(Act::Remove(other as u8 + 1), set);
+                        }
                     }
                     if spent[REPLACEMENTS] < bounds.replacements {
-                        helpers(count, index, quorum - 1).for_each(|set| offer(Act::Replace(other as u8 + 1), set));
+                        for set in helpers(count, index, quorum - 1) {
+                            offer(Act::Replace(other as u8 + 1), set);
+                        }
                     }
                 }
                 if spent[HAND_OVERS] < bounds.hand_overs {
-                    helpers(count, index, quorum - 1).for_each(|set| offer(Act::HandOver, set));
+                    for set in helpers(count, index, quorum - 1) {
+                        offer(Act::HandOver, set);
+                    }
                 }
             }
             _ => {}
@@ -402,7 +412,9 @@ impl Protocol for ViewModel {
             offer(Act::Crash, 0);
         }
         if spent[LOSSES] < bounds.losses && is_frail {
-            helpers(count, index, 1).for_each(|set| offer(Act::LoseStore, set));
+            for set in helpers(count, index, 1) {
+                offer(Act::LoseStore, set);
+            }
         }
     }
 

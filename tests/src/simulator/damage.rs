@@ -106,7 +106,9 @@ fn fill(kind: Kind, bytes: &mut [u8]) {
     match kind {
         Kind::Rubbish(number) => {
             let mut dice = Dice::new(number);
-            bytes.iter_mut().for_each(|byte| *byte = dice.below(256) as u8);
+            for byte in bytes.iter_mut() {
+                *byte = dice.below(256) as u8;
+            }
         }
         Kind::Flip | Kind::Zero => bytes.fill(0),
     }

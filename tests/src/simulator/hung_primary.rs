@@ -83,7 +83,9 @@ impl Plan {
 impl World {
     pub(crate) fn hang_primary(&mut self) {
         let Some(primary) = self.serving() else { return };
-        self.members[primary].process.iter_mut().for_each(|process| process.paused_until = self.safe_at);
+        if let Some(process) = &mut self.members[primary].process {
+            process.paused_until = self.safe_at;
+        }
         self.invariants.counters.hit("hung primaries");
         if self.plan.locks.has_storm {
             self.locks.is_storm = true;

@@ -217,7 +217,7 @@ impl Ledger {
     /// # Errors
     /// Fails if the command has been executed before.
     pub(crate) fn executed(&mut self, op: u64, hash: u64, command: Option<&[u8]>) -> Check {
-        let id = command.filter(|_| self.plan.workload == Workload::Register).and_then(decode_command);
+        let id = if self.plan.workload == Workload::Register { command.and_then(decode_command) } else { None };
         self.ops.push(Op { hash, command: id });
         match id.and_then(|id| self.done.insert(id, op)) {
             None => Ok(()),

@@ -158,7 +158,9 @@ impl World {
     ) -> Check {
         let member = &mut self.members[index];
         member.repairing = None;
-        member.pair.iter_mut().for_each(|pair| pair.is_lost = false);
+        if let Some(pair) = &mut member.pair {
+            pair.is_lost = false;
+        }
         let control = member.store.durable.control.clone().at_view(Some(view));
         self.fill_store(index, control, snapshot, entries)?;
         self.invariants.counters.hit("members restored by their guard");
@@ -186,8 +188,11 @@ impl World {
             return Guarding::Refuses;
         }
         // A mirror only answers between steps, when all its records are durable.
-        let idle = member.process.as_ref().filter(|_| member.store.is_durable(member.store.last_token()));
-        let Some(process) = idle.filter(|process| process.paused_until <= self.now) else { return Guarding::Silent };
+        let Some(process) = &member.process else { return Guarding::Silent };
+        let is_idle = member.store.is_durable(member.store.last_token());
+        if !is_idle || process.paused_until > self.now {
+            return Guarding::Silent;
+        }
         match process
             .ring
             .as_ref()

@@ -74,7 +74,9 @@ impl World {
             }
             self.end(damaged, End::Process)?;
         }
-        backups.into_iter().for_each(|index| self.schedule(0, Event::Start(index)));
+        for index in backups {
+            self.schedule(0, Event::Start(index));
+        }
         self.pass(AWAY_US)
     }
 

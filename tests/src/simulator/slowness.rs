@@ -77,7 +77,7 @@ impl World {
     /// unless there is a sole voter, so in that case the clients wait for one instead.
     pub(crate) fn pacing_us(&self) -> u64 {
         let is_alone = self.invariants.last_view().is_some_and(|view| view.majority() == 1);
-        self.slowness.filter(|_| is_alone).map_or(0, |slowness| 2 * slowness.delay_us.1)
+        if is_alone { self.slowness.map_or(0, |slowness| 2 * slowness.delay_us.1) } else { 0 }
     }
 
     /// Once the other faults have ended, checks that the slow cluster is available, and then ends the slowness.

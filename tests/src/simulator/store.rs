@@ -304,7 +304,7 @@ impl Store {
             let is_refused = refused.contains(token);
             match record {
                 Record::SnapshotPart { viewstamp, offset, .. } => {
-                    let before = self.given_up.filter(|_| *offset > 0);
+                    let before = if *offset > 0 { self.given_up } else { None };
                     self.given_up = if is_refused { Some(*viewstamp) } else { before };
                     self.is_in_snapshot = self.given_up.is_none();
                     self.is_part_rotten &= self.is_in_snapshot && *offset > 0;

@@ -33,7 +33,10 @@ impl World {
 
     /// Whether all voters' stores are intact.
     fn are_all_whole(&self) -> bool {
-        let Some(view) = self.invariants.last_view().filter(|_| !self.is_changing()) else { return false };
+        let Some(view) = self.invariants.last_view() else { return false };
+        if self.is_changing() {
+            return false;
+        }
         view.voters().all(|slot| store_losses::is_whole(&self.members[slot.member.0 as usize - 1], Some(view)))
     }
 

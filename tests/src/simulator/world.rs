@@ -237,7 +237,9 @@ impl World {
                     if matches!(input, Input::Durable { .. }) {
                         let process = self.members[index].process.as_mut();
                         let no_room = process.map(|process| std::mem::take(&mut process.no_room)).unwrap_or_default();
-                        no_room.into_iter().for_each(|viewstamp| self.deliver(index, Input::NoRoom { viewstamp }));
+                        for viewstamp in no_room {
+                            self.deliver(index, Input::NoRoom { viewstamp });
+                        }
                     }
                     self.deliver(index, input);
                 }

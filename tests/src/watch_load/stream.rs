@@ -67,10 +67,7 @@ pub async fn stream(cluster: &mut Cluster, changes: u64, kills: u64) -> Checked<
         take(&mut watch, &mut state, &mut streamed).await?;
     }
     let (left, _) = watcher.values_page(PREFIX, None, 1).await?;
-    match left.is_empty() {
-        true => Ok(streamed),
-        false => wrong(format!("the watcher knows no lock, but {left:?} is held")),
-    }
+    if left.is_empty() { Ok(streamed) } else { wrong(format!("the watcher knows no lock, but {left:?} is held")) }
 }
 
 async fn cause_changes(client: LockClient, name: String, stop: Arc<AtomicBool>) -> Result<(), String> {

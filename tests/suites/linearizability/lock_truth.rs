@@ -87,8 +87,12 @@ impl Truth {
 
     pub(super) fn history(&self) -> History {
         let mut history = History::default();
-        self.operations.iter().for_each(|operation| history.add("a", operation.clone()));
-        self.ends.iter().for_each(|(session, called, returned)| history.add_end(*session, *called, *returned));
+        for operation in &self.operations {
+            history.add("a", operation.clone());
+        }
+        for (session, called, returned) in &self.ends {
+            history.add_end(*session, *called, *returned);
+        }
         history
     }
 
@@ -160,10 +164,9 @@ impl Truth {
                 self.shared_grant = false;
                 let Some(grant) = self.grants.get_mut(&session) else { return Some(Answer::NotHeld) };
                 grant.1 = Mode::Shared;
-                self.guards
-                    .iter_mut()
-                    .filter(|guard| guard.session == session)
-                    .for_each(|guard| guard.mode = Mode::Shared);
+                for guard in self.guards.iter_mut().filter(|guard| guard.session == session) {
+                    guard.mode = Mode::Shared;
+                }
                 Some(Answer::Done)
             }
             _ => None,

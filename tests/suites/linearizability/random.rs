@@ -63,7 +63,9 @@ fn small_histories_are_judged_as_by_brute_force() {
     for seed in 0..SMALL_HISTORIES {
         let operations = small(seed);
         let mut history = History::default();
-        operations.iter().for_each(|operation| history.add((), operation.clone()));
+        for operation in &operations {
+            history.add((), operation.clone());
+        }
         let expected = brute_force(&operations, None);
         assert_eq!(check(&history).is_ok(), expected, "seed {seed}: {operations:#?}");
         right += u64::from(expected);
@@ -138,7 +140,9 @@ fn long(seed: u64) -> Vec<(u64, Operation<u64>)> {
 
 fn collect(operations: &[(u64, Operation<u64>)]) -> History<u64, u64> {
     let mut history = History::default();
-    operations.iter().for_each(|(key, operation)| history.add(*key, operation.clone()));
+    for (key, operation) in operations {
+        history.add(*key, operation.clone());
+    }
     history
 }
 

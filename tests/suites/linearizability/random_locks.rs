@@ -138,7 +138,11 @@ impl Naive {
             }
             (View::Users, false) => {}
             (View::Service, true) => self.held.retain(|held| !meant(held)),
-            (View::Service, false) => self.held.iter_mut().filter(|held| meant(held)).for_each(|held| held.3 = true),
+            (View::Service, false) => {
+                for held in self.held.iter_mut().filter(|held| meant(held)) {
+                    held.3 = true;
+                }
+            }
         }
         Some(self)
     }
@@ -211,7 +215,9 @@ fn small_histories_are_judged_as_by_brute_force() {
             if operations.is_empty() || operations.len() > SMALL_OPERATIONS {
                 continue;
             }
-            (0..below(chance, 10)).for_each(|_| disturb(&mut operations, chance));
+            for _ in 0..below(chance, 10) {
+                disturb(&mut operations, chance);
+            }
             let expected = brute_force(&operations, &Naive::default(), view);
             let history = collect(&operations);
             assert_eq!(check_order(&history, view).is_ok(), expected, "{view:?} seed {seed}: {operations:#?}");

@@ -183,7 +183,9 @@ fn l35_a_period_has_one_run_also_after_a_restart_of_all_members_without_sessions
         for id in 1..=3 {
             cluster.stop(id, Blow::Kill).await.expect("it runs");
         }
-        (1..=3).for_each(|id| cluster.launch(id).expect("a process"));
+        for id in 1..=3 {
+            cluster.launch(id).expect("a process");
+        }
         let late = connect(cluster, "late").await;
         for period in [hour, before] {
             let done = late.run_once("report", period, Retry::Never).await;

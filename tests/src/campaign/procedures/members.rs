@@ -155,8 +155,9 @@ async fn is_rejected(change: &str) -> Checked<()> {
 }
 
 async fn stops_by_itself(member: Member) -> Checked<()> {
-    match member.ends_within(DEADLINE).await {
-        true => Ok(()),
-        false => wrong(format!("a former member does not stop: {} on host {}", member.id, member.host)),
+    if member.ends_within(DEADLINE).await {
+        Ok(())
+    } else {
+        wrong(format!("a former member does not stop: {} on host {}", member.id, member.host))
     }
 }

@@ -128,7 +128,9 @@ impl RandomOperator {
             } else {
                 println!("{name}: passed in {seconds} s: {steps}");
                 passed += 1;
-                outcome.steps.iter().for_each(|step| *counts.entry(step.action).or_default() += 1);
+                for step in &outcome.steps {
+                    *counts.entry(step.action).or_default() += 1;
+                }
             }
         }
         let procedures: u64 = counts.iter().filter(|(action, _)| action.is_procedure()).map(|(_, count)| count).sum();

@@ -270,12 +270,16 @@ impl Sequence {
         let nodes = Nodes { members: &hosts, clients: &clients };
         let cut = Link { cut: true, ..Link::default() };
         let shape = nodes.with(cut, |from, to| is_apart(from) != is_apart(to));
-        self.ground.network().iter().for_each(|network| network.shape(&shape));
+        if let Some(network) = self.ground.network() {
+            network.shape(&shape);
+        }
     }
 
     pub(super) fn heal(&self) {
         note("the partition ends");
-        self.ground.network().iter().for_each(|network| network.heal());
+        if let Some(network) = self.ground.network() {
+            network.heal();
+        }
     }
 
     pub(super) fn member(&self, number: usize) -> Member {

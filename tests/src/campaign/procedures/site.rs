@@ -113,7 +113,9 @@ pub(super) async fn run(script: &str) -> Checked<String> {
     };
     let output = output?;
     let text = String::from_utf8_lossy(&output.stdout).into_owned();
-    text.lines().for_each(|line| println!("    {line}"));
+    for line in text.lines() {
+        println!("    {line}");
+    }
     if output.status.success() { Ok(text) } else { wrong(format!("a command fails: {script}\n{}", text.trim_end())) }
 }
 

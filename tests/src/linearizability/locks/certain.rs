@@ -187,7 +187,9 @@ impl<'a> LockGrants<'a> {
                 _ => {}
             }
         }
-        releases.values_mut().for_each(|times| times.sort_unstable_by(|one, other| other.cmp(one)));
+        for times in releases.values_mut() {
+            times.sort_unstable_by(|one, other| other.cmp(one));
+        }
         let mut holds = Vec::new();
         for Grant { operation, exclusive, token, returned: from } in self.grants.iter().copied() {
             let key = (operation.session, token);

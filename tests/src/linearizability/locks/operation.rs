@@ -263,8 +263,12 @@ impl History {
         for (job, starts) in other.starts {
             self.starts.entry(job).or_default().extend(starts);
         }
-        each(&other.transfers).for_each(|(lock, transfer)| self.add_transfer(lock, transfer));
-        each(&other.claims).for_each(|(lock, claim)| self.add_claim(lock, claim));
+        for (lock, transfer) in each(&other.transfers) {
+            self.add_transfer(lock, transfer);
+        }
+        for (lock, claim) in each(&other.claims) {
+            self.add_claim(lock, claim);
+        }
         self.ends.extend(other.ends);
     }
 

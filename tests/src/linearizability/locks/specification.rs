@@ -371,7 +371,9 @@ impl State {
             (View::Users, false) => {}
             (View::Service, true) => self.uses.retain(|_, held| !is_meant(held)),
             (View::Service, false) => {
-                self.uses.values_mut().filter(|held| is_meant(held)).for_each(|held| held.forced = true)
+                for held in self.uses.values_mut().filter(|held| is_meant(held)) {
+                    held.forced = true;
+                }
             }
         }
         true

@@ -180,9 +180,10 @@ impl Invariants {
                     let is_wanted = about.into_iter().any(|other| self.is_about(session.id(), other));
                     let may_evict = conduct.may_evict(session.lock_count() + notices.len(), last_used_ns, now_ns);
                     let name = name.clone();
-                    match is_wanted {
-                        true => Some(Owed::Yield { name, is_revoked }),
-                        false => (!may_evict).then_some(Owed::Nothing(name)),
+                    if is_wanted {
+                        Some(Owed::Yield { name, is_revoked })
+                    } else {
+                        (!may_evict).then_some(Owed::Nothing(name))
                     }
                 }
                 None | Some((_, true, _)) => Some(Owed::Return(name.clone())),
@@ -226,7 +227,9 @@ pub(crate) fn is_paid(
                 return Err(Violation::new("a revoke affects only the grant that it names", detail));
             }
             Owed::Yield { name, is_revoked } if !is_idle(name) => {
-                if let Some(now_ns) = kept_alive_ns.filter(|_| *is_revoked) {
+                if let Some(now_ns) = kept_alive_ns
+                    && *is_revoked
+                {
                     conduct.dead_callback_ns.get_or_insert(now_ns + CALLBACK_GRACE_NS);
                 }
             }

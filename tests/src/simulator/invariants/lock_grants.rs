@@ -69,7 +69,9 @@ impl HeldGrants {
 
     /// A session's locks all end with it.
     pub(super) fn session_ended(&mut self, session: SessionId) {
-        self.held.values_mut().for_each(|holders| holders.retain(|of, _| *of != session));
+        for holders in self.held.values_mut() {
+            holders.retain(|of, _| *of != session);
+        }
         self.held.retain(|_, holders| !holders.is_empty());
         self.unconfirmed.retain(|(of, _), _| *of != session);
     }

@@ -23,12 +23,15 @@ pub(crate) struct Sight {
 impl World {
     /// Records which grants were ended by the newly committed ops.
     pub(super) fn note_ended_grants(&mut self) {
-        for client in self.locks.clients.iter_mut().filter(|_| self.plan.locks.has_graces) {
+        if !self.plan.locks.has_graces {
+            return;
+        }
+        for client in &mut self.locks.clients {
             let Some(session) = client.session() else { continue };
             for (guard, sight) in client.users.iter_mut().flat_map(User::guards_mut) {
                 let own = self.invariants.locks.held_grants.of(session, guard.name());
-                let own = own.filter(|_| !self.invariants.locks.evicted.contains(&session));
-                if !own.is_some_and(|own| own.token == guard.peek_token() && own.withheld_until_us.is_none()) {
+                let is_held = own.is_some_and(|own| own.token == guard.peek_token() && own.withheld_until_us.is_none());
+                if !is_held || self.invariants.locks.evicted.contains(&session) {
                     sight.ended_at.get_or_insert(self.now);
                 }
             }

@@ -98,7 +98,9 @@ impl World {
         let now = self.now;
         let it = &self.locks.clients[client];
         let seen = &mut self.invariants.locks.history;
-        seen.guards.iter_mut().filter(|guard| guard.client == client).for_each(|guard| guard.is_there = false);
+        for guard in seen.guards.iter_mut().filter(|guard| guard.client == client) {
+            guard.is_there = false;
+        }
         if let Some(opened) = it.opened() {
             let clocks = it.clock.read(now);
             for (user, state) in it.users.iter().enumerate() {
@@ -130,7 +132,9 @@ impl World {
         for (name, transfer) in tickets.transfers.iter().filter(|(_, transfer)| !is_forced(transfer.from)) {
             truth.history.history.add_transfer(name.as_str(), *transfer);
         }
-        tickets.claims.iter().for_each(|(name, claim)| truth.history.history.add_claim(name.as_str(), *claim));
+        for (name, claim) in &tickets.claims {
+            truth.history.history.add_claim(name.as_str(), *claim);
+        }
         let guards = tickets.claims.iter().filter(|(_, claim)| claim.token.is_some()).count();
         self.invariants.counters.add("guards from tickets", guards as u64);
     }
@@ -173,7 +177,9 @@ mod tests {
             }
         }
         for client in 0..2 {
-            seen.guards.iter_mut().for_each(|guard| guard.is_there = false);
+            for guard in &mut seen.guards {
+                guard.is_there = false;
+            }
             seen.note_gone(50, client, |_| is_forced);
         }
         assert!(seen.guards.is_empty());

@@ -62,8 +62,8 @@ impl Invariants {
         gone: &[SessionId],
     ) -> Check {
         let has_own_caps = seen.machine.needed_revision() >= level::TEAMS;
-        let shortest_us =
-            seen.machine.shortest_lease().filter(|_| !has_own_caps).unwrap_or(LEASE_MAX).as_micros() as u64;
+        let shortest = if has_own_caps { LEASE_MAX } else { seen.machine.shortest_lease().unwrap_or(LEASE_MAX) };
+        let shortest_us = shortest.as_micros() as u64;
         let time_us = seen.machine.service_time_us();
         let leases = &mut self.locks.leases;
         let before_us = std::mem::replace(&mut leases.time_us, time_us);

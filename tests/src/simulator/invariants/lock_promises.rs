@@ -31,7 +31,10 @@ impl World {
             let is_valid = !opened.session.valid_for(name, guard, it.clock.read(self.now)).is_zero();
             let is_voided = self.invariants.locks.held_grants.is_voided(opened.session.id(), name, guard.token);
             let is_own = |other_client, other_user| (other_client, other_user) == (client, user);
-            if let Some(promise) = self.promise_against(name, guard.mode, is_own).filter(|_| is_valid && !is_voided) {
+            if is_valid
+                && !is_voided
+                && let Some(promise) = self.promise_against(name, guard.mode, is_own)
+            {
                 let detail = format!("user {user} of client {client} got {name}: {guard:?}, but {promise}");
                 return Err(Violation::new(PROMISE_IS_KEPT, detail));
             }

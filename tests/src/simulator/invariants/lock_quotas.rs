@@ -167,7 +167,9 @@ impl Invariants {
             sum.sessions += u64::from(!is_parking);
             sum.lock_entries += owned.lock_entries;
         }
-        truth.runs.values().for_each(|run| used.entry(run.owner.clone()).or_default().marks += 1);
+        for run in truth.runs.values() {
+            used.entry(run.owner.clone()).or_default().marks += 1;
+        }
         ensure(used == truth.quotas.used, RULE, || format!("op {}: {:?}, not {used:?}", seen.op, truth.quotas.used))
     }
 }

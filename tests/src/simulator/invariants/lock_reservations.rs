@@ -154,7 +154,9 @@ impl Invariants {
                 let detail = || format!("op {}: {own:?} is extended with the answer {answer:?}", seen.op);
                 ensure(reserved.map(|it| it.reservation.id) == own.map(|_| id), TERM, detail)?;
                 self.counters.add("reservations extended", u64::from(reserved.is_some()));
-                reserved.into_iter().for_each(|reserved| self.note_term(seen, reserved, term));
+                if let Some(reserved) = reserved {
+                    self.note_term(seen, reserved, term);
+                }
             }
             (ReservationCall::Free { id }, _) => {
                 self.counters.add("reservations freed after their end", u64::from(!truth.live.contains_key(&id)));
@@ -173,7 +175,9 @@ impl Invariants {
         let caller = (owner, take.holder.clone());
         let detail = || format!("op {}: {take:?} of '{}' is answered {answer:?}", seen.op, caller.0);
         truth.takers.extend(take.session.map(|session| (session, caller.clone())));
-        truth.rivals.extend(take.session.filter(|_| take.take_over != TakeOver::Never));
+        if take.take_over != TakeOver::Never {
+            truth.rivals.extend(take.session);
+        }
         let is_obsolete = take.session.is_some_and(|session| truth.obsolete.contains(&session));
         ensure(is_obsolete == (*answer == ReservationAnswer::Gone), REPEAT, detail)?;
         self.counters.add("reservations freed during a waiting take", u64::from(is_obsolete));
@@ -226,10 +230,13 @@ impl Invariants {
             let detail = || format!("op {}, after a tick at {time} µs: {live:?}", seen.op);
             if let Some(listed) = seen.machine.reservation(id) {
                 ensure(live.end != End::Now, "a release ends its reservation", detail)?;
-                if let Some(borrower) = live.listed.borrower.filter(|_| listed.token.is_some()) {
-                    self.counters.hit(match seen.machine.lives(borrower) {
-                        true => "reserved locks returned by a release",
-                        false => "reserved locks returned by the end of a session",
+                if let Some(borrower) = live.listed.borrower
+                    && listed.token.is_some()
+                {
+                    self.counters.hit(if seen.machine.lives(borrower) {
+                        "reserved locks returned by a release"
+                    } else {
+                        "reserved locks returned by the end of a session"
                     });
                 }
                 live.listed = listed;

@@ -48,7 +48,9 @@ impl Dead {
 impl Retained {
     /// Accounts for the time that a tick added. No lock delay loses more than its session's cap.
     pub(super) fn postpone(&mut self, added_us: u64) {
-        self.dead.values_mut().for_each(|dead| dead.delay_until_us += added_us.saturating_sub(cap_us(dead.lease_us)));
+        for dead in self.dead.values_mut() {
+            dead.delay_until_us += added_us.saturating_sub(cap_us(dead.lease_us));
+        }
     }
 
     /// Whether a dead session is entitled to retain the lock after a sweep at this service time.

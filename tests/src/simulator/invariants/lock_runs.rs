@@ -96,7 +96,7 @@ impl Invariants {
         let is_right = is_recorded == (is_running || before == Some(end.outcome));
         ensure(is_right, "a run reports one outcome, while it has its lock", detail)?;
         self.counters.hit(if is_recorded { "outcomes recorded" } else { "outcomes refused" });
-        if let Some(run) = self.locks.runs.get_mut(&end.name).filter(|_| is_running) {
+        if is_running && let Some(run) = self.locks.runs.get_mut(&end.name) {
             run.reported = Some(end.outcome);
             if end.outcome == RunOutcome::Succeeded {
                 run.done = Some(run.begun.mark.clone());

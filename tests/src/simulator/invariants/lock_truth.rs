@@ -117,7 +117,9 @@ impl LockTruth {
 
     /// Removes the session from every lock's queue.
     pub(super) fn ends_waits_of(&mut self, session: SessionId) {
-        self.queues.values_mut().for_each(|queue| queue.retain(|waiter| waiter.session != session));
+        for queue in self.queues.values_mut() {
+            queue.retain(|waiter| waiter.session != session);
+        }
         self.sets.retain(|(of, _), _| *of != session);
     }
 

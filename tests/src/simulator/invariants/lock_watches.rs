@@ -36,14 +36,14 @@ impl Invariants {
             truth.events.push(event);
         }
         let (mut locks, _) = machine.watched_page("", None, u32::MAX);
-        locks.iter_mut().for_each(without_times);
-        match locks.iter().eq(truth.state.locks.values()) {
-            true => Ok(()),
-            false => {
-                let detail = format!("after op {op} the locks are {locks:?}, by the changes {:?}", truth.state.locks);
-                Err(Violation::new(RULE, detail))
-            }
+        for lock in &mut locks {
+            without_times(lock);
         }
+        if locks.iter().eq(truth.state.locks.values()) {
+            return Ok(());
+        }
+        let detail = format!("after op {op} the locks are {locks:?}, by the changes {:?}", truth.state.locks);
+        Err(Violation::new(RULE, detail))
     }
 
     /// Whether a watcher has received every change so far.
@@ -60,9 +60,13 @@ impl Invariants {
                 self.counters.hit("states read by watchers");
                 let next = truth.events.partition_point(|event| event.op <= state.op);
                 let mut expected = WatchedState::default();
-                truth.events[..next].iter().for_each(|event| expected.apply(event));
+                for event in &truth.events[..next] {
+                    expected.apply(event);
+                }
                 let mut locks: BTreeMap<LockName, WatchedLock> = state.locks.clone();
-                locks.values_mut().for_each(without_times);
+                for lock in locks.values_mut() {
+                    without_times(lock);
+                }
                 truth.next.insert(watcher, next);
                 if locks != expected.locks {
                     let detail =
@@ -78,7 +82,9 @@ impl Invariants {
                     let detail = format!("watcher {watcher} is told {event:?}, not {expected:?}");
                     return Err(Violation::new(RULE, detail));
                 }
-                next.into_iter().for_each(|next| *next += 1);
+                if let Some(next) = next {
+                    *next += 1;
+                }
             }
             _ => {}
         }
@@ -88,6 +94,10 @@ impl Invariants {
 
 /// Removes the durations, because they depend on the time at which the state is read.
 fn without_times(lock: &mut WatchedLock) {
-    lock.holders.iter_mut().for_each(|held| held.holder.since_ms = 0);
-    lock.waiters.iter_mut().for_each(|waiter| waiter.since_ms = 0);
+    for held in &mut lock.holders {
+        held.holder.since_ms = 0;
+    }
+    for waiter in &mut lock.waiters {
+        waiter.since_ms = 0;
+    }
 }

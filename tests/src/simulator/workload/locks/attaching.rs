@@ -35,7 +35,9 @@ impl World {
         let Some(process) = self.members[index].process.as_mut() else { return Ok(()) };
         let run = process.run;
         let edge = &mut process.edge;
-        self.locks.lines.get_mut(id).into_iter().for_each(|line| line.member_run = Some(run));
+        if let Some(line) = self.locks.lines.get_mut(id) {
+            line.member_run = Some(run);
+        }
         if !self.locks.is_storm {
             self.send_on(id, false, Packet::Welcome);
             return Ok(());

@@ -138,9 +138,9 @@ impl World {
         let call = self.locks.calls.last;
         self.locks.calls.callers.insert(call, (caller, asking.clone()));
         let knows = self.lock_dice.chance(KNOWS);
-        let member = match self.serving().filter(|_| knows) {
-            Some(member) => member,
-            None => self.lock_dice.index(self.members.len()),
+        let member = match self.serving() {
+            Some(member) if knows => member,
+            _ => self.lock_dice.index(self.members.len()),
         };
         let times = 1 + u64::from(self.lock_dice.chance(TWICE));
         for _ in 0..times {

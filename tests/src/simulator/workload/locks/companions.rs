@@ -35,7 +35,9 @@ impl World {
         let clocks = it.clock.read(now);
         let Some(opened) = it.opened_mut() else { return Ok(()) };
         let Companions { open, opening } = &mut opened.companions;
-        open.first().filter(|_| abandons).into_iter().for_each(Companion::abandon);
+        if abandons && let Some(companion) = open.first() {
+            companion.abandon();
+        }
         open.retain(|companion| !companion.stage().is_over());
         let renewed = open.iter().filter(|companion| renewed.contains(&companion.id()));
         let leases: Vec<_> = renewed.map(|companion| (companion.id(), companion.lease_left())).collect();

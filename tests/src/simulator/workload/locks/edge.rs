@@ -135,7 +135,9 @@ impl World {
                 let machine = process.replica.machine().locks();
                 let sessions = renewals.sessions();
                 let mut notices = Vec::new();
-                while let Some(machine) = machine.filter(|_| notices.len() < sessions.len()) {
+                while let Some(machine) = machine
+                    && notices.len() < sessions.len()
+                {
                     notices.extend(notices_of(machine, &sessions[notices.len()..]));
                 }
                 let sent: Vec<_> = notices.iter().map(|(notices, _)| notices.clone()).collect();
@@ -305,10 +307,12 @@ impl World {
         let local = process.local(now);
         let Some(line) = process.edge.callbacks.get(&session).copied() else {
             self.invariants.counters.hit("calls to clients without a connection");
-            return match is_grant {
-                true => process.edge.retryer.not_connected(local, session),
-                false => process.edge.revoker.not_connected(session),
-            };
+            if is_grant {
+                process.edge.retryer.not_connected(local, session);
+            } else {
+                process.edge.revoker.not_connected(session);
+            }
+            return;
         };
         let until = local + lock_server::primary::CALL_TIMEOUT;
         process.edge.calls.insert((is_grant, number), (session, line, until));

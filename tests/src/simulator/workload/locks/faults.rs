@@ -1,6 +1,5 @@
 //! Faults in clients, their machines and their connections.
 
-use super::line::Line;
 use super::{ClientRun, LockEvent};
 use crate::simulator::invariants::Check;
 use crate::simulator::world::{Event, World};
@@ -77,7 +76,11 @@ impl World {
         self.trace.note(self.now, [21, fault as u64, client as u64], || format!("FAULT {fault:?} (client {client})"));
         match fault {
             ClientFault::Die => self.client_dies(client),
-            ClientFault::AllDie => (0..self.locks.clients.len()).for_each(|client| self.client_dies(client)),
+            ClientFault::AllDie => {
+                for client in 0..self.locks.clients.len() {
+                    self.client_dies(client);
+                }
+            }
             ClientFault::Pause | ClientFault::StopMachine => {
                 let time = self.dice.spread(self.plan.locks.pause_us);
                 let now = self.now;
@@ -110,11 +113,17 @@ impl World {
             ClientFault::Heal => self.heal_lines(client),
             ClientFault::Break => {
                 let lines = self.locks.lines.open_of(|line| line.client == client && line.client_open);
-                lines.into_iter().for_each(|line| self.break_line(line));
+                for line in lines {
+                    self.break_line(line);
+                }
             }
             ClientFault::Silence => {
                 let line = self.locks.clients[client].opened().and_then(|opened| opened.line);
-                line.and_then(|line| self.locks.lines.get_mut(line)).into_iter().for_each(Line::silence);
+                if let Some(id) = line
+                    && let Some(line) = self.locks.lines.get_mut(id)
+                {
+                    line.silence();
+                }
             }
             ClientFault::Misroute => {
                 let session = self.locks.clients[client].session();
@@ -134,9 +143,10 @@ impl World {
     fn cut_client(&mut self, client: usize, how: (bool, bool)) {
         let members = self.members.len();
         let one = self.dice.index(members);
-        match self.dice.chance(500_000) {
-            true => self.locks.lines.block(client, one..one + 1, how),
-            false => self.locks.lines.block(client, 0..members, how),
+        if self.dice.chance(500_000) {
+            self.locks.lines.block(client, one..one + 1, how);
+        } else {
+            self.locks.lines.block(client, 0..members, how);
         }
     }
 

@@ -85,7 +85,9 @@ impl World {
         let jobs = self.plan.locks.jobs.jobs;
         self.locks.jobs = self.locks.clients.iter().map(|_| (0..jobs).map(|_| Job::default()).collect()).collect();
         for client in 0..self.locks.clients.len() {
-            (0..jobs).for_each(|job| self.job_later(client, job));
+            for job in 0..jobs {
+                self.job_later(client, job);
+            }
         }
     }
 
@@ -198,7 +200,10 @@ impl World {
     pub(super) fn user_marks(&mut self, client: usize, name: &LockName, token: FencingToken) {
         let marks = self.plan.locks.jobs.marks;
         let is_wanted = marks > 0 && self.unsafe_now && self.feature_dice.chance(marks);
-        let Some(session) = self.locks.clients[client].session().filter(|_| is_wanted) else { return };
+        if !is_wanted {
+            return;
+        }
+        let Some(session) = self.locks.clients[client].session() else { return };
         let started_ms = self.now / 1_000 + self.feature_dice.below(2 * PERIOD_MS);
         let name = name.clone();
         let number = self.feature_dice.number();

@@ -27,7 +27,10 @@ impl World {
             let wait = self.dice.between((0, self.plan.locks.hold_us.0));
             self.schedule(wait, Event::Lock(LockEvent::Lapse(client)));
             let evicted = self.plan.locks.teams.as_ref().and(self.locks.clients[client].session());
-            if let Some(session) = evicted.filter(|_| self.unsafe_now && self.dice.chance(FORCES)) {
+            if let Some(session) = evicted
+                && self.unsafe_now
+                && self.dice.chance(FORCES)
+            {
                 self.call(Caller::Operator, Asking::Op(Op::Evict { session, now: false }));
             }
         }
@@ -52,7 +55,9 @@ impl World {
             self.locks.lines.block(client, 0..self.members.len(), (true, true));
             self.schedule(time, Event::Lock(LockEvent::Heal(client)));
         }
-        if let Some(force) = force.filter(|_| self.dice.chance(FORCES)) {
+        if let Some(force) = force
+            && self.dice.chance(FORCES)
+        {
             self.call(Caller::Operator, Asking::Op(Op::ForceRelease(force)));
         }
         Ok(())

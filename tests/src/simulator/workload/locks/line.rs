@@ -238,8 +238,12 @@ impl World {
             let up = std::mem::take(&mut line.up.held);
             let down = std::mem::take(&mut line.down.held);
             self.invariants.counters.hit("packets held back and delivered");
-            up.into_iter().for_each(|packet| self.release(id, true, packet));
-            down.into_iter().for_each(|packet| self.release(id, false, packet));
+            for packet in up {
+                self.release(id, true, packet);
+            }
+            for packet in down {
+                self.release(id, false, packet);
+            }
         }
     }
 

@@ -24,7 +24,10 @@ pub(crate) struct Operators {
 impl World {
     /// Performs an operator's action, and schedules the next one.
     pub(crate) fn on_operator(&mut self) {
-        let Some(every_us) = self.plan.locks.others.operators_every_us.filter(|_| self.unsafe_now) else { return };
+        if !self.unsafe_now {
+            return;
+        }
+        let Some(every_us) = self.plan.locks.others.operators_every_us else { return };
         let wait = self.lock_dice.spread(every_us);
         self.schedule(wait, Event::Lock(LockEvent::Operator));
         let force = self.plan.locks.others.force;
@@ -58,7 +61,7 @@ impl World {
     pub(super) fn operator_reads(&mut self, answer: QueryAnswer) {
         let entries = match answer {
             QueryAnswer::Locks { entries, more } => {
-                self.locks.operators.after = entries.last().filter(|_| more).map(|entry| entry.name.clone());
+                self.locks.operators.after = if more { entries.last().map(|entry| entry.name.clone()) } else { None };
                 entries
             }
             QueryAnswer::Inspect(entry) => vec![entry],

@@ -41,8 +41,10 @@ impl World {
     ) -> Check {
         let fails = self.unsafe_now && self.feature_dice.chance(self.plan.locks.features.declines);
         let it = &mut self.locks.clients[client];
-        let is_the_same = it.run == run;
-        let Some(opened) = it.opened_mut().filter(|_| is_the_same) else { return Ok(()) };
+        if it.run != run {
+            return Ok(());
+        }
+        let Some(opened) = it.opened_mut() else { return Ok(()) };
         if !opened.hooks.remove(&(dead, token)) {
             return Ok(());
         }

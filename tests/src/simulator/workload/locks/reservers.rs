@@ -118,9 +118,10 @@ impl Plan {
 
 impl ReservationPlan {
     fn draw_term(&self, dice: &mut Dice) -> Term {
-        match dice.chance(self.long_terms) {
-            true => *dice.pick(&[Term::Forever, Term::Ms(30_000), Term::Ms(86_400_000)]),
-            false => Term::Ms(dice.between(TERM_MS)),
+        if dice.chance(self.long_terms) {
+            *dice.pick(&[Term::Forever, Term::Ms(30_000), Term::Ms(86_400_000)])
+        } else {
+            Term::Ms(dice.between(TERM_MS))
         }
     }
 
@@ -142,7 +143,9 @@ impl ReservationPlan {
         let role = *dice.pick(&[Role::Taker, Role::Taker, Role::Borrower, Role::Borrower, Role::Rival]);
         let mut take = self.draw_take(dice, names);
         // Most agents ask for the latest reservation's name. Borrowers share its holder, and takers must wait for it.
-        if let Some(latest) = latest.filter(|_| dice.chance(700_000)) {
+        if let Some(latest) = latest
+            && dice.chance(700_000)
+        {
             let holder = HOLDERS.into_iter().find(|holder| (*holder == latest.holder) == (role == Role::Borrower));
             take.names[0] = latest.name.clone();
             take.holder = holder.expect("two holders").to_owned();
@@ -295,7 +298,9 @@ impl World {
 
     pub(super) fn reserver_hears(&mut self, nonce: Option<u64>, answer: CallAnswer) {
         let Reservers { agents, known } = &mut self.locks.reservers;
-        agents.iter_mut().filter(|agent| Some(agent.nonce) == nonce).for_each(|agent| agent.hear(&answer));
+        for agent in agents.iter_mut().filter(|agent| Some(agent.nonce) == nonce) {
+            agent.hear(&answer);
+        }
         if let CallAnswer::Reservation(ReservationAnswer::Reserved(reserved)) = answer {
             known.retain(|other| other.id != reserved.reservation.id);
             known.push(reserved.reservation);

@@ -74,7 +74,9 @@ impl World {
         let answers = answer.iter().flat_map(|answer| &answer.renewed.answers);
         let renewed: Vec<_> = answers.filter_map(|(of, answer)| Some((*of, answer.as_ref().ok()?))).collect();
         let own = renewed.iter().filter(|(of, _)| *of == session.id());
-        own.clone().filter(|(_, renewed)| !renewed.more).for_each(|(_, renewed)| conduct.has_only(&renewed.notices));
+        for (_, renewed) in own.clone().filter(|(_, renewed)| !renewed.more) {
+            conduct.has_only(&renewed.notices);
+        }
         let notices: Vec<_> = own.flat_map(|(_, renewed)| renewed.notices.clone()).collect();
         let renewed: Vec<_> = renewed.into_iter().map(|(of, _)| of).collect();
         let is_renewed = renewed.contains(&session.id());
@@ -129,8 +131,10 @@ impl World {
         let now = self.now;
         let it = &mut self.locks.clients[client];
         let clocks = it.clock.read(now);
-        let is_the_same = it.run == run;
-        let Some(opened) = it.opened_mut().filter(|_| is_the_same) else { return Ok(()) };
+        if it.run != run {
+            return Ok(());
+        }
+        let Some(opened) = it.opened_mut() else { return Ok(()) };
         if (opened.suspended || fails) && !call.is_moot() {
             self.invariants.counters.hit("flushes repeated");
             self.schedule(HOOK_PAUSE_US, Event::Lock(LockEvent::Flushed { client, run, call }));

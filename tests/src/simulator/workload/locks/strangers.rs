@@ -182,12 +182,11 @@ impl World {
         let caller = Caller::Stranger(stranger, it.life);
         let nonce = it.nonce;
         let open = Open { nonce, lease_ms, identity };
-        let op = match self.meddles() {
-            true => Op::OpenWith(OpenWith {
-                open,
-                options: self.feature_dice.pick(&self.plan.locks.features.options).clone(),
-            }),
-            false => Op::Open(open),
+        let op = if self.meddles() {
+            let options = self.feature_dice.pick(&self.plan.locks.features.options).clone();
+            Op::OpenWith(OpenWith { open, options })
+        } else {
+            Op::Open(open)
         };
         self.call(caller, Asking::Op(op));
     }
@@ -216,7 +215,9 @@ impl World {
                         | Outcome::Upgraded { token }
                         | Outcome::AlreadyHeld { token, .. }
                         | Outcome::Released { requeued: Some(Requeued::Granted { token, .. }) } => {
-                            request.command.names().for_each(|name| it.has(name, token));
+                            for name in request.command.names() {
+                                it.has(name, token);
+                            }
                         }
                         Outcome::SessionGone => it.session = None,
                         Outcome::LimitReached { .. } => self.invariants.counters.hit("limits reached"),

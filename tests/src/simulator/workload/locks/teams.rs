@@ -113,7 +113,10 @@ impl World {
 
     /// Performs the administrator's action, and schedules the next one.
     pub(super) fn on_administrator(&mut self) {
-        let Some(plan) = self.plan.locks.teams.clone().filter(|_| self.unsafe_now) else { return };
+        if !self.unsafe_now {
+            return;
+        }
+        let Some(plan) = self.plan.locks.teams.clone() else { return };
         let wait = self.feature_dice.spread(plan.every_us);
         self.schedule(wait, Event::Lock(LockEvent::Administrator));
         let session = self.draw_session();
@@ -145,9 +148,10 @@ impl World {
     /// must be safe at any time.
     pub(super) fn raise_tokens(&mut self) {
         let dice = &mut self.feature_dice;
-        let floor = match dice.chance(MILLION / 4) {
-            true => *dice.pick(&WRONG_US),
-            false => TODAY_US + self.now - dice.spread((1, 60_000_000)),
+        let floor = if dice.chance(MILLION / 4) {
+            *dice.pick(&WRONG_US)
+        } else {
+            TODAY_US + self.now - dice.spread((1, 60_000_000))
         };
         self.call(Caller::Operator, Asking::Op(Op::RaiseTokens { floor }));
     }

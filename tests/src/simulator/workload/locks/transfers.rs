@@ -53,7 +53,9 @@ impl Plan {
             locks.fault_every_us = FAULT_EVERY_US;
             locks.shared /= 4;
             locks.features.sets /= 4;
-            locks.features.options.iter_mut().take(3).for_each(|options| *options = SessionOptions::default());
+            for options in locks.features.options.iter_mut().take(3) {
+                *options = SessionOptions::default();
+            }
         }
     }
 }

@@ -141,7 +141,10 @@ impl World {
     fn draw_locks(&mut self, client: usize, user: usize) -> Option<LockSet> {
         if self.locks.probing {
             let probed = self.locks.clients[client].probed;
-            let name = self.locks.names.get(probed).filter(|_| user == 0 && probed < self.plan.locks.probed_max)?;
+            if user != 0 || probed >= self.plan.locks.probed_max {
+                return None;
+            }
+            let name = self.locks.names.get(probed)?;
             return Some(set_of_one(name, Mode::Exclusive));
         }
         if self.feature_dice.chance(self.plan.locks.features.sets) {
@@ -242,7 +245,9 @@ impl World {
     }
 
     pub(super) fn user_has(&mut self, client: usize, user: usize, mut guards: Vec<LockGuard>) -> Check {
-        guards.iter_mut().for_each(|guard| guard.set_outage_grace(self.plan.locks.grace(self.now)));
+        for guard in &mut guards {
+            guard.set_outage_grace(self.plan.locks.grace(self.now));
+        }
         if guards.len() > 1 {
             self.invariants.counters.hit("sets held");
         }
@@ -266,10 +271,13 @@ impl World {
     /// Every other user asks how long its guards are valid, and relies on the answer. The rest only ask whether they
     /// are valid.
     fn user_reads_validity(&mut self, client: usize, user: usize) {
+        if !user.is_multiple_of(2) {
+            return;
+        }
         let now = self.now;
         let it = &mut self.locks.clients[client];
         let UserState::Has(held) = &mut it.users[user].state else { return };
-        for held in held.guards.iter_mut().filter(|_| user.is_multiple_of(2)) {
+        for held in &mut held.guards {
             let left_ns = self.mutation.valid_for(&held.guard).as_nanos() as u64;
             if left_ns > 0 {
                 held.promised_until = now + it.clock.until(now, it.clock.read(now).boot_ns + left_ns);
@@ -306,7 +314,7 @@ impl World {
         let hold = self.dice.spread((self.plan.locks.hold_us.0.max(1), self.plan.locks.hold_us.1));
         let Some(it) = self.user(ask.client, ask.run, ask.user, ask.attempt) else { return };
         let UserState::Has(held) = &mut it.state else { return };
-        held.read = value.filter(|_| held.stage == Stage::Reads);
+        held.read = if held.stage == Stage::Reads { value } else { None };
         held.stage = Stage::Holds;
         let wait = if held.read.is_some() { hold } else { 0 };
         self.user_later(ask.client, ask.user, wait);
@@ -326,7 +334,8 @@ impl World {
             self.user_later(client, user, self.plan.locks.lease_ms * 100);
             return Ok(());
         }
-        if let Some(value) = held.read.take().filter(|_| is_valid)
+        if let Some(value) = held.read.take()
+            && is_valid
             && let [HeldGuard { guard, .. }] = held.guards.as_slice()
         {
             let name = guard.name().clone();

@@ -77,10 +77,8 @@ impl Watcher {
 impl World {
     /// Sends a watcher's request, and schedules the next one.
     pub(super) fn on_watcher(&mut self, watcher: usize) {
-        let wait = match self.unsafe_now {
-            true => self.feature_dice.spread(self.plan.locks.watches.ask_every_us),
-            false => CALM_ASK_US,
-        };
+        let wait =
+            if self.unsafe_now { self.feature_dice.spread(self.plan.locks.watches.ask_every_us) } else { CALM_ASK_US };
         self.schedule(wait, Event::Lock(LockEvent::Watcher(watcher)));
         let publishes = self.plan.locks.watches.publishes;
         if self.unsafe_now && self.feature_dice.chance(publishes) && self.publish(watcher) {
@@ -146,7 +144,9 @@ impl World {
         let changes = &mut process.edge.changes;
         let Some(machine) = machine else { return Err(refusal) };
         changes.append(machine.take_changes());
-        changes.forget_idle(local).iter().for_each(|prefix| machine.unwatch(prefix));
+        for prefix in changes.forget_idle(local) {
+            machine.unwatch(&prefix);
+        }
         let position = if read.watch { changes.watch(&read.prefix, local, || ()) } else { None };
         machine.watch(&read.prefix);
         let (locks, more) = machine.watched_page(&read.prefix, read.after.as_ref(), read.limit.min(2));
