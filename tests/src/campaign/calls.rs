@@ -102,7 +102,7 @@ impl Calls {
             Said::Dropped { op, at } => {
                 if let Some(UnderWay::Held(held)) = self.under_way.remove(&(client, op)) {
                     let last_valid = held.last_valid();
-                    held.guard.promised(held.until, held.freed);
+                    held.guard.guaranteed(held.until, held.freed);
                     held.guard.lapsed_at(last_valid, at);
                 }
             }
@@ -118,7 +118,7 @@ impl Calls {
     /// Returns the complete history. All clients must have exited, so that any outstanding call belongs to a killed
     /// client.
     pub(crate) fn end(&mut self) -> History {
-        let mut promised = BTreeMap::new();
+        let mut guaranteed = BTreeMap::new();
         let mut asked = BTreeMap::new();
         for (_, under_way) in std::mem::take(&mut self.under_way) {
             match under_way {
@@ -128,15 +128,15 @@ impl Calls {
                     drop(call);
                 }
                 UnderWay::Held(held) => {
-                    let last: &mut u64 = promised.entry(held.session).or_default();
+                    let last: &mut u64 = guaranteed.entry(held.session).or_default();
                     *last = held.last_valid().max(*last);
                     let last_valid = held.last_valid();
-                    held.guard.promised(held.until, held.freed);
+                    held.guard.guaranteed(held.until, held.freed);
                     held.guard.lost(last_valid);
                 }
             }
         }
-        asked.extend(promised);
+        asked.extend(guaranteed);
         for (session, since) in asked {
             self.recorder.end(SessionId(session), since, false);
         }

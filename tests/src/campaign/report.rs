@@ -61,7 +61,7 @@ pub struct Report {
     /// Acquires rejected by a quota.
     pub beyond_quota: u64,
     /// Reservation requests and extensions that received a guarantee.
-    pub promises: u64,
+    pub guarantees: u64,
     /// Grants to the borrowers of reservations.
     pub borrowings: u64,
     /// Hot-lock acquisitions that Rust clients served from their cache.
@@ -140,7 +140,7 @@ impl Report {
         self.with_tls += other.with_tls;
         self.with_threads += other.with_threads;
         self.beyond_quota += other.beyond_quota;
-        self.promises += other.promises;
+        self.guarantees += other.guarantees;
         self.borrowings += other.borrowings;
         self.hot_uses += other.hot_uses;
         self.calls += other.calls;
@@ -198,7 +198,7 @@ impl fmt::Display for Report {
         )?;
         write!(f, "; {} rounds with TLS, {} with network threads", self.with_tls, self.with_threads)?;
         write!(f, "; {} refusals by a quota, {} uses of hot locks", self.beyond_quota, self.hot_uses)?;
-        write!(f, "; reservations: {} promises, {} borrowings", self.promises, self.borrowings)?;
+        write!(f, "; reservations: {} promises, {} borrowings", self.guarantees, self.borrowings)?;
         for (verdict, count) in &self.porcupine {
             write!(f, "; Porcupine: {count} {verdict}")?;
         }

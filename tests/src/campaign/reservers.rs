@@ -42,13 +42,13 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    promises: Vec<Promise>,
+    guarantees: Vec<Guarantee>,
     is_ending: bool,
 }
 
 /// An answer with a token. Its holder relies on the lock from `answered` to `until`.
 #[derive(Clone, Debug)]
-struct Promise {
+struct Guarantee {
     name: LockName,
     holder: String,
     source: Source,
@@ -79,8 +79,8 @@ impl Reservers {
     pub(super) async fn end(self) -> Checked<(u64, u64)> {
         let healed = Instant::now();
         let is_served = |name: &&str| {
-            let is_new = |it: &Promise| it.source == Source::Reservation && it.sent > healed;
-            self.shared.state().promises.iter().any(|it| it.name.as_str() == *name && is_new(it))
+            let is_new = |it: &Guarantee| it.source == Source::Reservation && it.sent > healed;
+            self.shared.state().guarantees.iter().any(|it| it.name.as_str() == *name && is_new(it))
         };
         while !NAMES.iter().all(is_served) {
             if healed.elapsed() > DEADLINE * 2 {
@@ -91,9 +91,9 @@ impl Reservers {
         self.shared.state().is_ending = true;
         let ended = timeout(DEADLINE, self.tasks.join_all()).await;
         ended.map_err(|_| Failure::Wrong(format!("the callers of reservations do not finish within {DEADLINE:?}")))?;
-        let promises = std::mem::take(&mut self.shared.state().promises);
-        check(&promises).map_err(Failure::Wrong)?;
-        let count = |source| promises.iter().filter(|it| it.source == source).count() as u64;
+        let guarantees = std::mem::take(&mut self.shared.state().guarantees);
+        check(&guarantees).map_err(Failure::Wrong)?;
+        let count = |source| guarantees.iter().filter(|it| it.source == source).count() as u64;
         Ok((count(Source::Reservation), count(Source::Borrower)))
     }
 }
@@ -113,9 +113,9 @@ pub(super) async fn nothing_is_reserved_until(builder: Builder, end: Instant) ->
 }
 
 /// `guarantees` must be in the order in which they were answered.
-fn check(promises: &[Promise]) -> Result<(), String> {
-    for (index, later) in promises.iter().enumerate() {
-        for earlier in promises[..index].iter().filter(|it| it.name == later.name) {
+fn check(guarantees: &[Guarantee]) -> Result<(), String> {
+    for (index, later) in guarantees.iter().enumerate() {
+        for earlier in guarantees[..index].iter().filter(|it| it.name == later.name) {
             let is_ordered = earlier.answered < later.sent;
             // A late answer can report a grant that had already ended before the earlier answer.
             let is_granted_later = later.token >= earlier.token || later.answered < later.until;
@@ -241,12 +241,13 @@ impl Shared {
         let name = take.names[0].clone();
         let holder = take.holder.clone();
         let mut state = self.state();
-        state.promises.push(Promise { name, holder, source, token, sent, answered: Instant::now(), until });
+        state.guarantees.push(Guarantee { name, holder, source, token, sent, answered: Instant::now(), until });
     }
 
     fn stop_relying(&self, take: &Take, source: Source) {
-        for promise in self.state().promises.iter_mut().filter(|it| it.holder == take.holder && it.source == source) {
-            promise.until = promise.until.min(Instant::now());
+        for guarantee in self.state().guarantees.iter_mut().filter(|it| it.holder == take.holder && it.source == source)
+        {
+            guarantee.until = guarantee.until.min(Instant::now());
         }
     }
 }
@@ -259,7 +260,7 @@ mod tests {
     fn the_check_refuses_an_overlap_and_a_falling_token() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let promise = |holder: &str, token, sent| Promise {
+        let guarantee = |holder: &str, token, sent| Guarantee {
             name: LockName::new("a").unwrap(),
             holder: holder.to_owned(),
             source: Source::Reservation,
@@ -268,10 +269,10 @@ mod tests {
             answered: at(sent + 1),
             until: at(sent + 5),
         };
-        let after_alice = |later| check(&[promise("alice", 5, 0), later]);
-        assert_eq!(after_alice(promise("alice", 5, 2)), Ok(()));
-        assert_eq!(after_alice(promise("bob", 6, 4)), Ok(()));
-        assert!(after_alice(promise("bob", 6, 3)).unwrap_err().contains("two holders"));
-        assert!(after_alice(promise("bob", 4, 6)).unwrap_err().contains("do not rise"));
+        let after_alice = |later| check(&[guarantee("alice", 5, 0), later]);
+        assert_eq!(after_alice(guarantee("alice", 5, 2)), Ok(()));
+        assert_eq!(after_alice(guarantee("bob", 6, 4)), Ok(()));
+        assert!(after_alice(guarantee("bob", 6, 3)).unwrap_err().contains("two holders"));
+        assert!(after_alice(guarantee("bob", 4, 6)).unwrap_err().contains("do not rise"));
     }
 }

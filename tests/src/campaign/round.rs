@@ -230,7 +230,7 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>, has_many_clien
         Some(many_clients) => many_clients.end().await?,
         None => 0,
     };
-    let (promises, borrowings) = reservers.end().await?;
+    let (guarantees, borrowings) = reservers.end().await?;
     let probed = probe.count();
     let longest_gap = probe.end().await;
     scene.cluster.settle(&anywhere).await?;
@@ -251,7 +251,7 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>, has_many_clien
         grants: book.calls.grants,
         probed,
         beyond_quota,
-        promises,
+        guarantees,
         borrowings,
         hot_uses: book.hot_uses,
         endured: scene.endured,

@@ -83,7 +83,7 @@ impl User {
                 until = until.max(now + left.as_nanos() as u64);
             }
         }
-        held.promised(until, Some(Recorder::now()));
+        held.guaranteed(until, Some(Recorder::now()));
         held.lapsed(last_valid);
         drop(guard);
     }

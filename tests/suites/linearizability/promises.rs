@@ -2,7 +2,7 @@
 
 use lock_client::{FencingToken, Mode, SessionId};
 use plumeria_tests::linearizability::locks::{
-    Action, Answer, CertainViolation, History, Operation, Promise, Recorder, View, Violation, check, check_promises,
+    Action, Answer, CertainViolation, Guarantee, History, Operation, Recorder, View, Violation, check, check_guarantees,
 };
 use rand_pcg::Pcg64Mcg;
 use rand_pcg::rand_core::{Rng, SeedableRng};
@@ -12,7 +12,7 @@ use rand_pcg::rand_core::{Rng, SeedableRng};
 fn history(modes: [Mode; 2], dropped: Option<u64>, next: u64) -> History {
     let recorder = Recorder::new();
     let guard = recorder.acquire_at("a", SessionId(1), modes[0], 9).granted_at(FencingToken(5), 10);
-    guard.promised(90, dropped);
+    guard.guaranteed(90, dropped);
     guard.lost(20);
     recorder.acquire_at("a", SessionId(2), modes[1], 11).granted_at(FencingToken(6), next).lost(next);
     recorder.history()
@@ -21,7 +21,7 @@ fn history(modes: [Mode; 2], dropped: Option<u64>, next: u64) -> History {
 fn is_broken(history: &History) -> bool {
     match check(history, View::Users) {
         Ok(()) => false,
-        Err(Violation::Certain(CertainViolation::BrokenPromise { .. })) => true,
+        Err(Violation::Certain(CertainViolation::BrokenGuarantee { .. })) => true,
         Err(other) => panic!("{other}"),
     }
 }
@@ -43,7 +43,7 @@ fn a_promise_ends_when_its_guard_is_dropped_or_its_grant_is_taken_by_force() {
     let mut forced = history([Mode::Exclusive; 2], None, 30);
     let action = Action::ForceRelease { token: 5, now: true };
     forced.add("a", Operation { session: 0, action, called: 12, returned: Some((13, Answer::Done)) });
-    assert_eq!(check_promises(&forced), Ok(()));
+    assert_eq!(check_guarantees(&forced), Ok(()));
 }
 
 #[test]
@@ -71,14 +71,14 @@ fn the_check_agrees_with_a_comparison_of_all_pairs() {
         let (mode, token, until) = draw();
         let grants = [(); 5].map(|()| draw());
         let mut history = History::default();
-        history.add_promise("a", Promise { session: 1, token, mode, until, dropped: None });
+        history.add_guarantee("a", Guarantee { session: 1, token, mode, until, dropped: None });
         for (mode, token, at) in grants {
             let returned = Some((at, Answer::Granted { token }));
             history.add("a", Operation { session: 2, action: Action::Acquire { mode }, called: 0, returned });
         }
         let conflicts = |other| mode == Mode::Exclusive || other == Mode::Exclusive;
         let expected = grants.iter().any(|(other, later, at)| conflicts(*other) && *later > token && *at < until);
-        assert_eq!(check_promises(&history).is_err(), expected, "seed {seed}");
+        assert_eq!(check_guarantees(&history).is_err(), expected, "seed {seed}");
         broken += u64::from(expected);
     }
     assert!((200..800).contains(&broken), "{broken}");

@@ -230,7 +230,7 @@ fn a_step_of_the_time_of_day_does_not_end_a_promise() {
         tokio::join!(reports, granted).1?;
         let ms = |time: u64| time.saturating_sub(stepped) / 1_000_000;
         report(&format!("clock step: promised for {} ms more, next grant after {} ms", ms(until), ms(Recorder::now())));
-        held.promised(until, None);
+        held.guaranteed(until, None);
         held.lost(stepped);
         check(&recorder.history(), View::Users).unwrap_or_else(|violation| panic!("{violation}"));
         Ok(())

@@ -15,7 +15,7 @@ use lock_protocol::Mode;
 use super::View;
 use super::operation::{Action, Answer, History, Operation};
 use super::permits::HeldPermit;
-use super::promises::Promise;
+use super::promises::Guarantee;
 use super::starts::Start;
 
 /// A violation, with the operations that prove it.
@@ -32,12 +32,12 @@ pub enum CertainViolation {
         second: String,
     },
     /// A lock was granted while an earlier guard's guarantee was still in force.
-    #[error("lock {lock:?} was granted against a promise:\n  {promise:?}\n  {grant}")]
-    BrokenPromise {
+    #[error("lock {lock:?} was granted against a promise:\n  {guarantee:?}\n  {grant}")]
+    BrokenGuarantee {
         /// Name of the lock.
         lock: String,
         /// The guarantee.
-        promise: Promise,
+        guarantee: Guarantee,
         /// The grant that came too early.
         grant: String,
     },

@@ -17,7 +17,7 @@
 //! Mutual exclusion needs no separate check, because no valid order contains a grant while another session holds the
 //! lock in a conflicting mode.
 //!
-//! [`check`] runs three passes. [`check_promises`] compares what guards reported as `valid_for()` with later grants,
+//! [`check`] runs three passes. [`check_guarantees`] compares what guards reported as `valid_for()` with later grants,
 //! and [`check_certain`] finds the violations that can be proved without a search. Both run in O(n log n). The third
 //! pass is the search, which is exact.
 //!
@@ -43,7 +43,7 @@ mod transfers;
 pub use certain::{CertainViolation, check_certain};
 pub use operation::{Action, Answer, FormatError, History, Operation};
 pub use permits::HeldPermit;
-pub use promises::{Promise, check_promises};
+pub use promises::{Guarantee, check_guarantees};
 pub use recorder::{Call, Guard, Recorder};
 pub use specification::View;
 pub use starts::Start;
@@ -79,7 +79,7 @@ pub fn check(history: &History, view: View) -> Result<(), Violation> {
     history.permits.iter().try_for_each(|(name, permits)| permits::check_permits(name, permits))?;
     history.starts.iter().try_for_each(|(job, starts)| starts::check_starts(job, starts))?;
     transfers::check_transfers(history)?;
-    check_promises(history)?;
+    check_guarantees(history)?;
     check_certain(history, view)?;
     check_order(history, view)
 }

@@ -27,7 +27,7 @@ use lock_protocol::Mode;
 use serde::{Deserialize, Serialize};
 
 use super::permits::HeldPermit;
-use super::promises::Promise;
+use super::promises::Guarantee;
 use super::starts::Start;
 use super::transfers::{Claim, Transfer};
 
@@ -122,9 +122,10 @@ struct Line {
 
 /// A guarantee line in a history file.
 #[derive(Debug, Serialize, Deserialize)]
-struct PromiseLine {
+struct GuaranteeLine {
     lock: String,
-    promise: Promise,
+    #[serde(rename = "promise")]
+    guarantee: Guarantee,
 }
 
 /// A permit line in a history file.
@@ -177,7 +178,7 @@ pub struct History {
     locks: BTreeMap<String, Vec<Operation>>,
     /// The operations that end sessions.
     ends: Vec<Operation>,
-    promises: BTreeMap<String, Vec<Promise>>,
+    guarantees: BTreeMap<String, Vec<Guarantee>>,
     pub(super) transfers: BTreeMap<String, Vec<Transfer>>,
     pub(super) claims: BTreeMap<String, Vec<Claim>>,
     pub(super) permits: BTreeMap<String, Vec<HeldPermit>>,
@@ -208,8 +209,8 @@ impl History {
     }
 
     /// Adds a guard's guarantee.
-    pub fn add_promise(&mut self, lock: impl Into<String>, promise: Promise) {
-        self.promises.entry(lock.into()).or_default().push(promise);
+    pub fn add_guarantee(&mut self, lock: impl Into<String>, guarantee: Guarantee) {
+        self.guarantees.entry(lock.into()).or_default().push(guarantee);
     }
 
     /// Adds a lock transfer.
@@ -233,8 +234,8 @@ impl History {
     }
 
     /// The guarantees given by a lock's guards.
-    pub fn promises(&self, lock: &str) -> &[Promise] {
-        self.promises.get(lock).map_or(&[], Vec::as_slice)
+    pub fn guarantees(&self, lock: &str) -> &[Guarantee] {
+        self.guarantees.get(lock).map_or(&[], Vec::as_slice)
     }
 
     fn try_add(&mut self, lock: Option<String>, operation: Operation) -> Result<(), String> {
@@ -254,8 +255,8 @@ impl History {
         for (lock, operations) in other.locks {
             self.locks.entry(lock).or_default().extend(operations);
         }
-        for (lock, promises) in other.promises {
-            self.promises.entry(lock).or_default().extend(promises);
+        for (lock, guarantees) in other.guarantees {
+            self.guarantees.entry(lock).or_default().extend(guarantees);
         }
         for (semaphore, permits) in other.permits {
             self.permits.entry(semaphore).or_default().extend(permits);
@@ -301,7 +302,7 @@ impl History {
         for (lock, operation) in on_locks.chain(self.ends.iter().map(|end| (None, end))) {
             write_line(to, &Line { lock: lock.cloned(), operation: operation.clone() })?;
         }
-        each(&self.promises).try_for_each(|(lock, promise)| write_line(to, &PromiseLine { lock, promise }))?;
+        each(&self.guarantees).try_for_each(|(lock, guarantee)| write_line(to, &GuaranteeLine { lock, guarantee }))?;
         each(&self.permits).try_for_each(|(semaphore, permit)| write_line(to, &PermitLine { semaphore, permit }))?;
         each(&self.starts).try_for_each(|(job, start)| write_line(to, &StartLine { job, start }))?;
         each(&self.transfers).try_for_each(|(lock, transfer)| write_line(to, &TransferLine { lock, transfer }))?;
@@ -320,8 +321,8 @@ impl History {
             let malformed = |error: serde_json::Error| wrong(error.to_string());
             let value: serde_json::Value = serde_json::from_str(&text?).map_err(malformed)?;
             if value.get("promise").is_some() {
-                let line: PromiseLine = serde_json::from_value(value).map_err(malformed)?;
-                history.add_promise(line.lock, line.promise);
+                let line: GuaranteeLine = serde_json::from_value(value).map_err(malformed)?;
+                history.add_guarantee(line.lock, line.guarantee);
             } else if value.get("transfer").is_some() {
                 let line: TransferLine = serde_json::from_value(value).map_err(malformed)?;
                 history.add_transfer(line.lock, line.transfer);

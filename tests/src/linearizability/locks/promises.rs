@@ -14,7 +14,7 @@ use super::operation::{Action, Answer, History, Operation};
 
 /// The latest validity deadline that one guard reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Promise {
+pub struct Guarantee {
     /// The guard's session.
     pub session: u64,
     /// Token of its grant.
@@ -31,7 +31,7 @@ pub struct Promise {
 ///
 /// # Errors
 /// Returns the first guarantee that was violated. Locks are checked in name order.
-pub fn check_promises(history: &History) -> Result<(), CertainViolation> {
+pub fn check_guarantees(history: &History) -> Result<(), CertainViolation> {
     for (lock, operations) in history.locks() {
         let forced = operations.iter().filter_map(|operation| match operation.action {
             Action::ForceRelease { token, .. } => Some(token),
@@ -40,13 +40,13 @@ pub fn check_promises(history: &History) -> Result<(), CertainViolation> {
         let forced: BTreeSet<u64> = forced.collect();
         let any = Grants::new(&operations, |_| true);
         let exclusive = Grants::new(&operations, |mode| mode == Mode::Exclusive);
-        for promise in history.promises(lock).iter().filter(|promise| !forced.contains(&promise.token)) {
-            let conflicting = if promise.mode == Mode::Exclusive { &any } else { &exclusive };
-            let end = promise.until.min(promise.dropped.unwrap_or(u64::MAX));
-            if let Some((_, grant)) = conflicting.first_above(promise.token).filter(|(returned, _)| *returned < end) {
+        for guarantee in history.guarantees(lock).iter().filter(|guarantee| !forced.contains(&guarantee.token)) {
+            let conflicting = if guarantee.mode == Mode::Exclusive { &any } else { &exclusive };
+            let end = guarantee.until.min(guarantee.dropped.unwrap_or(u64::MAX));
+            if let Some((_, grant)) = conflicting.first_above(guarantee.token).filter(|(returned, _)| *returned < end) {
                 let lock = lock.to_owned();
                 let grant = grant.to_string();
-                return Err(CertainViolation::BrokenPromise { lock, promise: *promise, grant });
+                return Err(CertainViolation::BrokenGuarantee { lock, guarantee: *guarantee, grant });
             }
         }
     }

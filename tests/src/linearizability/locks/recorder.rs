@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use lock_protocol::{FencingToken, Mode, SessionId};
 
 use super::operation::{Action, Answer, History, Operation};
-use super::promises::Promise;
+use super::promises::Guarantee;
 
 /// Records a history, which all clones share.
 #[derive(Clone, Debug, Default)]
@@ -142,10 +142,10 @@ pub struct Guard {
 impl Guard {
     /// Records that the guard reported being valid until this time. `dropped` is the time just before its user dropped
     /// it, or `None` if it never did.
-    pub fn promised(&self, until: u64, dropped: Option<u64>) {
+    pub fn guaranteed(&self, until: u64, dropped: Option<u64>) {
         let lock = self.lock.clone().expect("a guard ends once, by a method that consumes it");
-        let promise = Promise { session: self.session, token: self.token, mode: self.mode, until, dropped };
-        self.recorder.history_mut(|history| history.add_promise(lock, promise));
+        let guarantee = Guarantee { session: self.session, token: self.token, mode: self.mode, until, dropped };
+        self.recorder.history_mut(|history| history.add_guarantee(lock, guarantee));
     }
 
     /// Call this just before the user drops the guard.

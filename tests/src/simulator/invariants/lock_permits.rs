@@ -178,12 +178,12 @@ impl World {
     /// validity that it has reported. The jobs therefore never exceed the limit in true time.
     pub(crate) fn check_permits(&self) -> Check {
         let truth = &self.invariants.locks.permits;
-        for (client, permit, promised_until) in self.held_permits() {
+        for (client, permit, guaranteed_until) in self.held_permits() {
             let counts = truth.permits.get(&permit.token).is_some_and(|known| known.slot == Some(permit.slot));
             if !counts && !truth.voided.contains(&permit.token) {
                 self.set_clocks(client);
-                if promised_until > self.now + SLACK_US || !permit.left(false).is_zero() {
-                    let detail = format!("client {client} has {:?}, promised until {promised_until}", permit.token);
+                if guaranteed_until > self.now + SLACK_US || !permit.left(false).is_zero() {
+                    let detail = format!("client {client} has {:?}, promised until {guaranteed_until}", permit.token);
                     return Err(Violation::new("a permit counts while its user may rely on it", detail));
                 }
             }

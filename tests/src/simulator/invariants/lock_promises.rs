@@ -8,7 +8,7 @@ use super::lock_leases::SLACK_US;
 use super::{Check, Violation};
 use crate::simulator::world::World;
 
-const PROMISE_IS_KEPT: &str = "a reported validity is kept";
+const GUARANTEE_IS_KEPT: &str = "a reported validity is kept";
 
 impl World {
     /// Checks the guarantees against the grants made by the newly committed ops.
@@ -16,8 +16,8 @@ impl World {
         for grant in std::mem::take(&mut self.invariants.locks.new_grants) {
             // A session that upgrades its own grant also has the earlier one.
             let is_own = |client: usize, _| self.locks.clients[client].session() == Some(grant.session);
-            if let Some(promise) = self.promise_against(&grant.name, grant.mode, is_own) {
-                return Err(Violation::new(PROMISE_IS_KEPT, format!("{grant:?}, but {promise}")));
+            if let Some(guarantee) = self.guarantee_against(&grant.name, grant.mode, is_own) {
+                return Err(Violation::new(GUARANTEE_IS_KEPT, format!("{grant:?}, but {guarantee}")));
             }
         }
         Ok(())
@@ -33,10 +33,10 @@ impl World {
             let is_own = |other_client, other_user| (other_client, other_user) == (client, user);
             if is_valid
                 && !is_voided
-                && let Some(promise) = self.promise_against(name, guard.mode, is_own)
+                && let Some(guarantee) = self.guarantee_against(name, guard.mode, is_own)
             {
-                let detail = format!("user {user} of client {client} got {name}: {guard:?}, but {promise}");
-                return Err(Violation::new(PROMISE_IS_KEPT, detail));
+                let detail = format!("user {user} of client {client} got {name}: {guard:?}, but {guarantee}");
+                return Err(Violation::new(GUARANTEE_IS_KEPT, detail));
             }
         }
         Ok(())
@@ -44,11 +44,11 @@ impl World {
 
     /// Describes a guarantee that conflicts with acquiring the lock in this mode. `is_own` excludes users by client and
     /// user number. A forced release that does not wait voids the lock's guarantees.
-    fn promise_against(&self, name: &LockName, mode: Mode, is_own: impl Fn(usize, usize) -> bool) -> Option<String> {
+    fn guarantee_against(&self, name: &LockName, mode: Mode, is_own: impl Fn(usize, usize) -> bool) -> Option<String> {
         for (client, it) in self.locks.clients.iter().enumerate() {
             let Some(session) = it.session() else { continue };
             for (user, state) in it.users.iter().enumerate().filter(|(user, _)| !is_own(client, *user)) {
-                for (_, guard, until) in state.promises().filter(|(held, ..)| *held == name) {
+                for (_, guard, until) in state.guarantees().filter(|(held, ..)| *held == name) {
                     let conflicts = until > self.now + SLACK_US && !guard.mode.is_compatible_with(mode);
                     if conflicts && !self.invariants.locks.held_grants.is_voided(session, name, guard.token) {
                         return Some(format!("user {user} of client {client} relies on {guard:?} until {until}"));

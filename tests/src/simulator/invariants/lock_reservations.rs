@@ -22,7 +22,7 @@ use crate::simulator::variants::name_of;
 const TERM: &str = "a reservation lasts for its term";
 const FREE: &str = "a release ends only the reservation that it names";
 const REPEAT: &str = "a repeated take finds its reservation, and none that has ended";
-const PROMISE: &str = "an operator waits for the promises of a reservation";
+const GUARANTEE: &str = "an operator waits for the promises of a reservation";
 const BORROW: &str = "a reserved lock is held by its reservation or by one of its borrowers";
 
 /// What these checks remember.
@@ -52,7 +52,7 @@ struct Live {
     /// Its entry after the previous op.
     listed: Reservation,
     term_until: u64,
-    promised_until: u64,
+    guaranteed_until: u64,
     end: End,
 }
 
@@ -60,7 +60,7 @@ struct Live {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
     AfterTerm,
-    AfterPromises,
+    AfterGuarantees,
     /// The current op must end it.
     Now,
 }
@@ -74,7 +74,7 @@ impl ReservationTruth {
     fn force(&mut self, now: bool, is_meant: impl Fn(&Reservation) -> bool) -> u64 {
         let mut count = 0;
         for live in self.live.values_mut().filter(|live| is_meant(&live.listed)) {
-            live.end = if now { End::Now } else { End::AfterPromises };
+            live.end = if now { End::Now } else { End::AfterGuarantees };
             count += 1;
         }
         count
@@ -217,10 +217,12 @@ impl Invariants {
             let time_us = time.as_micros() * u128::from(MILLION) / u128::from(rate);
             u64::try_from(time_us).map_or(u64::MAX, |time_us| sent + time_us)
         };
-        let new = Live { listed: reserved.reservation.clone(), term_until: 0, promised_until: 0, end: End::AfterTerm };
+        let new =
+            Live { listed: reserved.reservation.clone(), term_until: 0, guaranteed_until: 0, end: End::AfterTerm };
         let live = truth.live.entry(reserved.reservation.id).or_insert(new);
         live.term_until = live.term_until.max(until(term.duration()));
-        live.promised_until = live.promised_until.max(reserved.promise_ms.map(Duration::from_millis).map_or(0, until));
+        live.guaranteed_until =
+            live.guaranteed_until.max(reserved.promise_ms.map(Duration::from_millis).map_or(0, until));
     }
 
     /// `rule` is violated if the op ends a reservation before its duration is over.
@@ -245,7 +247,7 @@ impl Invariants {
             }
             match live.end {
                 End::AfterTerm => ensure(time >= live.term_until, rule, detail)?,
-                End::AfterPromises => ensure(time >= live.promised_until, PROMISE, detail)?,
+                End::AfterGuarantees => ensure(time >= live.guaranteed_until, GUARANTEE, detail)?,
                 End::Now => {}
             }
             self.counters.add("reservations expired", u64::from(live.end == End::AfterTerm));

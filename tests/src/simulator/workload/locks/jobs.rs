@@ -76,7 +76,7 @@ enum JobState {
         name: LockName,
         permit: HeldPermit,
         /// The true time until which the permit has reported being valid, in µs.
-        promised_until: u64,
+        guaranteed_until: u64,
     },
 }
 
@@ -107,7 +107,7 @@ impl World {
     /// All jobs' permits, each with its client and the true time until which it is guaranteed.
     pub(crate) fn held_permits(&self) -> impl Iterator<Item = (usize, &HeldPermit, u64)> {
         self.live_jobs().filter_map(|(client, state)| match state {
-            JobState::Has { permit, promised_until, .. } => Some((client, permit, *promised_until)),
+            JobState::Has { permit, guaranteed_until, .. } => Some((client, permit, *guaranteed_until)),
             _ => None,
         })
     }
@@ -154,12 +154,12 @@ impl World {
 
     /// Every other job asks how long its permit is valid, and relies on the answer.
     fn job_goes_on(&mut self, client: usize, number: usize, mut job: Job) -> Check {
-        if let JobState::Has { name, permit, promised_until } = &mut job.state {
+        if let JobState::Has { name, permit, guaranteed_until } = &mut job.state {
             let now = self.now;
             let clock = &self.locks.clients[client].clock;
             let left_ns = if number.is_multiple_of(2) { permit.valid_for().as_nanos() as u64 } else { 0 };
             if left_ns > 0 {
-                *promised_until = now + clock.until(now, clock.read(now).boot_ns + left_ns);
+                *guaranteed_until = now + clock.until(now, clock.read(now).boot_ns + left_ns);
             }
             if self.feature_dice.chance(self.plan.locks.jobs.forces) {
                 let now = self.feature_dice.chance(self.plan.locks.others.force_now);
@@ -185,7 +185,7 @@ impl World {
             job.state = match answer {
                 Ok(Some(mut permit)) => {
                     permit.set_outage_grace(self.plan.locks.grace(self.now));
-                    JobState::Has { name: name.clone(), permit, promised_until: 0 }
+                    JobState::Has { name: name.clone(), permit, guaranteed_until: 0 }
                 }
                 Ok(None) | Err(_) => JobState::Idle,
             };

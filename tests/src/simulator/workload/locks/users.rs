@@ -51,13 +51,13 @@ pub(super) struct HeldGuard {
     pub(super) guard: LockGuard,
     sight: Sight,
     /// The true time until which the guard has reported being valid, in µs, or 0 if the user has not asked.
-    promised_until: u64,
+    guaranteed_until: u64,
 }
 
 impl Held {
     pub(super) fn new(guards: Vec<LockGuard>, stage: Stage) -> Self {
         let guards =
-            guards.into_iter().map(|guard| HeldGuard { guard, sight: Sight::default(), promised_until: 0 }).collect();
+            guards.into_iter().map(|guard| HeldGuard { guard, sight: Sight::default(), guaranteed_until: 0 }).collect();
         Held { guards, read: None, stage }
     }
 
@@ -80,9 +80,9 @@ impl User {
     }
 
     /// Its guards, and the true time until which each has reported being valid, in µs.
-    pub(crate) fn promises(&self) -> impl Iterator<Item = (&LockName, GuardKey, u64)> {
+    pub(crate) fn guarantees(&self) -> impl Iterator<Item = (&LockName, GuardKey, u64)> {
         let held = if let UserState::Has(held) = &self.state { held.guards.as_slice() } else { &[] };
-        held.iter().map(|held| (held.guard.name(), SimulatedClient::key_of(&held.guard), held.promised_until))
+        held.iter().map(|held| (held.guard.name(), SimulatedClient::key_of(&held.guard), held.guaranteed_until))
     }
 
     pub(crate) fn waits(&self) -> bool {
@@ -280,8 +280,8 @@ impl World {
         for held in &mut held.guards {
             let left_ns = self.mutation.valid_for(&held.guard).as_nanos() as u64;
             if left_ns > 0 {
-                held.promised_until = now + it.clock.until(now, it.clock.read(now).boot_ns + left_ns);
-            } else if held.promised_until > now {
+                held.guaranteed_until = now + it.clock.until(now, it.clock.read(now).boot_ns + left_ns);
+            } else if held.guaranteed_until > now {
                 self.invariants.counters.hit("promises that outlived their guard");
             }
         }
