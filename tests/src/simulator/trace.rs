@@ -63,7 +63,7 @@ pub(crate) fn brief(message: &Message) -> String {
         Message::Paxos(message) => write!(text, "{}", brief_paxos(message)),
         Message::Found { view } => write!(text, "Found {}", brief_view(view)),
         Message::Ask(_) => write!(text, "Ask"),
-        Message::Configuration(_) => write!(text, "Standing"),
+        Message::Configuration(_) => write!(text, "Configuration"),
         other => write!(text, "{other:?}"),
     };
     written.expect("a string takes everything");
