@@ -23,7 +23,7 @@ impl World {
         (0..self.members.len()).try_for_each(|index| self.crash_and_return(index))?;
         for index in 0..self.members.len() {
             if !self.media_dice.chance(SPARED) {
-                self.damage_if_borne(index)?;
+                self.damage_if_tolerated(index)?;
             }
         }
         let damaged = self.members.iter().filter(|member| member.store.damaged().is_some()).count();
@@ -41,7 +41,7 @@ impl World {
     }
 
     /// Damages a stopped member's medium, unless that would exceed what the cluster tolerates.
-    fn damage_if_borne(&mut self, index: usize) -> Check {
+    fn damage_if_tolerated(&mut self, index: usize) -> Check {
         let store = &mut self.members[index].store;
         let before = store.disk().duplicate();
         let was_damaged = store.is_damaged();
@@ -49,7 +49,7 @@ impl World {
         store.damage(|disk| place = damage::damage(disk, &mut self.media_dice));
         match store.reopen(0, &mut self.media_dice) {
             // Another log may need an entry that only this member's snapshot still covers.
-            Ok(reopened) if self.is_borne() => {
+            Ok(reopened) if self.is_tolerated() => {
                 self.invariants.counters.hit("damage that cost nothing");
                 return self.reopened(index, reopened);
             }
@@ -57,7 +57,7 @@ impl World {
                 let detail = format!("member {}, {place}: {line}", index + 1);
                 return Err(Violation::new("damage is always noticed", detail));
             }
-            Err(Unusable::Damaged(ops)) if self.is_borne() => {
+            Err(Unusable::Damaged(ops)) if self.is_tolerated() => {
                 self.trace.note(self.now, [17, index as u64, 0], || {
                     format!("member {}, with others: {place}; it lost ops {ops}", index + 1)
                 });
@@ -70,7 +70,7 @@ impl World {
     }
 
     /// Whether the members can repair what their logs lost.
-    fn is_borne(&self) -> bool {
+    fn is_tolerated(&self) -> bool {
         let Some(view) = self.invariants.last_view() else { return false };
         let stores = || self.members.iter().map(|member| &member.store);
         let mut given_up = 0;
