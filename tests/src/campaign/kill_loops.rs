@@ -78,7 +78,7 @@ impl Scene<'_> {
                 if let Some(back) = self.cluster.returned(*id, log_bytes)? {
                     break back;
                 }
-                self.take_in_ends()?;
+                self.handle_exits()?;
                 if began.elapsed() > 2 * DEADLINE {
                     return wrong(format!("member {id} has not caught up within {:?}", 2 * DEADLINE));
                 }

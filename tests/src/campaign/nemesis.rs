@@ -334,7 +334,7 @@ impl<'a> Scene<'a> {
                 self.launch(id)?;
                 self.is_back(id).await;
             } else {
-                self.explain_end(id, status)?;
+                self.explain_exit(id, status)?;
             }
         }
         Ok(Vec::new())
@@ -407,7 +407,7 @@ impl<'a> Scene<'a> {
             self.note(&format!("over: {undo:?}"));
         }
         self.delays = Delays::default();
-        self.take_in_ends()
+        self.handle_exits()
     }
 
     fn heal_network(&mut self) {
@@ -418,17 +418,17 @@ impl<'a> Scene<'a> {
     }
 
     /// Handles members that exited on their own.
-    pub(super) fn take_in_ends(&mut self) -> Checked<()> {
+    pub(super) fn handle_exits(&mut self) -> Checked<()> {
         for id in self.cluster.live() {
             if let Some(status) = self.cluster.has_ended(id) {
-                self.explain_end(id, status)?;
+                self.explain_exit(id, status)?;
             }
         }
         Ok(())
     }
 
     /// Restarts members whose disk was full, and accepts the exit of removed members. Any other exit is a violation.
-    fn explain_end(&mut self, id: u64, status: ExitStatus) -> Checked<()> {
+    fn explain_exit(&mut self, id: u64, status: ExitStatus) -> Checked<()> {
         let log = std::fs::read_to_string(self.cluster.log(id))?;
         if let Some(view) = farewell(&log)
             && self.asked_about.contains(&id)

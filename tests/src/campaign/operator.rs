@@ -200,7 +200,7 @@ impl Scene<'_> {
     async fn follow_list(&mut self) -> Checked<()> {
         let until = Instant::now() + DEADLINE;
         loop {
-            self.take_in_ends()?;
+            self.handle_exits()?;
             let served = self.served_list().await;
             self.clear_away(served.as_ref().map(|view| view.id))?;
             if let Some(view) = served {

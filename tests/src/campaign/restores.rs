@@ -63,7 +63,7 @@ impl Scene<'_> {
         others.iter().try_for_each(|id| self.launch(*id))?;
         sleep(if fault == Fault::RestoreAlone { OVERLAP } else { wait + OVERLAP }).await;
 
-        self.take_in_ends()?;
+        self.handle_exits()?;
         self.kill(&others).await?;
         if fault == Fault::RestoreTwice {
             // Without a partition, the empty members may have joined this cluster, which then needs their stores.

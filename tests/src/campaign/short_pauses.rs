@@ -63,7 +63,7 @@ impl Scene<'_> {
             self.note(&format!("{fault}: members {victims:?} in view {}", view.id));
             self.pause_briefly(&victims).await?;
             sleep(Duration::from_millis(self.dice.between(GAP_MS))).await;
-            self.take_in_ends()?;
+            self.handle_exits()?;
 
             let latest = self.await_latest_view().await?;
             if latest.id > view.id {
