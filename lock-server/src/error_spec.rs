@@ -1,4 +1,4 @@
-//! Lets tests compare a refusal with the examples that the tests of all clients classify.
+//! Lets tests compare a refusal with the examples that every client's tests classify.
 
 use std::fmt::Debug;
 

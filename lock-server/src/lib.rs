@@ -1,7 +1,7 @@
 //! The Plumeria lock server.
 //!
-//! [`machine`] is the replicated lock table. It executes ops and has no clients, clock or threads.
-//! [`Server`] is one member of a cluster around it:
+//! [`machine`] is the replicated lock table, which executes ops and has no clients, clock or threads. [`Server`] wraps
+//! it to form one member of a cluster:
 //!
 //! ```text
 //!  clients ──▶ edge: hello, LockService ──ops──▶ rsm: replica thread ──▶ machine
@@ -10,23 +10,22 @@
 //!     └── callbacks ◀──────────────────────────── revoker, retryer (threads)
 //! ```
 //!
-//! - One socket accepts members and clients. The first frame of a connection says which of them it is.
-//! - The **edge** turns each request into an op, waits until the op is executed, and returns the
-//!   answer. It checks the access rules first. Between requests, it remembers which certificate owns
-//!   each session.
+//! - One socket accepts both members and clients, and a connection's first frame says which it is.
+//! - The **edge** checks the access rules, turns each request into an op, waits for the op to be executed, and returns
+//!   the answer. Between requests, it remembers which certificate owns each session.
 //! - The **ticker** advances service time and renews leases.
-//! - The **revoker** tells the holders of a lock that another client wants it. It repeats the
-//!   message until the lock is released.
+//! - The **revoker** tells the holders of a lock that another client wants it, and repeats the message until the lock
+//!   is released.
 //! - The **retryer** tells waiting clients that they were granted a lock.
 //! - A second, optional socket serves metrics and health checks.
 //!
-//! [`primary`] contains the decisions of ticker, revoker and retryer, without clock and threads.
-//! After a failover, the new primary derives all revokes from the replicated state, and the
-//! clients repeat only those waits that it does not list (L11).
+//! [`primary`] contains the decision logic of the ticker, revoker and retryer, without clocks or threads. After a
+//! failover, the new primary derives all revokes from the replicated state, and clients only repeat the waits that it
+//! does not list (L11).
 //!
 //! # Limits
 //!
-//! - The limits of [`rsm_service`], which has the parts of the server that are not about locks.
+//! - The limits of [`rsm_service`] apply. That crate contains the parts of the server that are not about locks.
 //! - Clients with the same DNS names and URIs in their certificates count as one client.
 //! - A revoke is sent when the acquire that caused it is executed, not while it is replicated.
 //! - [`machine`] lists the limits of the lock table.

@@ -1,9 +1,9 @@
-//! The lock server's program; see [`lock_server::command_line`].
+//! The lock server binary; see [`lock_server::command_line`].
 
 use std::process::ExitCode;
 
-/// With the allocator of the system, a server executes fewer ops per second: a quarter fewer with musl,
-/// and about 6 % fewer with glibc.
+/// With the system allocator, a server executes fewer ops per second: a quarter fewer with musl, and about 6% fewer
+/// with glibc.
 #[cfg(target_os = "linux")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -1,4 +1,4 @@
-//! Memory of the lock table, measured at the allocator.
+//! The lock table's memory use, measured at the allocator.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -9,7 +9,7 @@ use lock_protocol::{
 use lock_server::machine::{Limits, Machine, Op, Reply};
 use rsm::StateMachine;
 
-/// The system's allocator with a count of the bytes in use.
+/// Wraps the system allocator and counts the bytes in use.
 struct Counting;
 
 static IN_USE_BYTES: AtomicUsize = AtomicUsize::new(0);
@@ -56,7 +56,7 @@ impl Client {
         }
     }
 
-    /// Returns the memory of a parked lock, and of the same lock after its claim, in bytes.
+    /// Returns the memory used by a parked lock, and by the same lock after it is claimed, in bytes.
     fn parked_and_claimed_bytes(&mut self) -> [usize; 2] {
         let before = IN_USE_BYTES.load(Ordering::Relaxed);
         let session = self.session;
@@ -80,7 +80,7 @@ impl Client {
         })
     }
 
-    /// Returns the memory for the first waiter of a held lock, in bytes.
+    /// Returns the memory used by the first waiter for a held lock, in bytes.
     fn place_bytes(&mut self) -> usize {
         let acquire = |client: &mut Client, at| client.ask(Command::Acquire { name: name(at), mode: Mode::Exclusive });
         (0..LOCKS / 10).for_each(|at| drop(acquire(self, at)));
@@ -95,7 +95,7 @@ impl Client {
     }
 }
 
-/// Returns a name of 32 bytes.
+/// Returns a 32-byte name.
 fn name(at: u64) -> LockName {
     LockName::new(format!("volume-07/inode/{at:016}")).expect("a name")
 }

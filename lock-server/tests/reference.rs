@@ -1,4 +1,4 @@
-//! Checks that the manual has the current help of `lock-server`.
+//! Checks that the manual contains the current `lock-server` help text.
 
 #[path = "../../tests/reference/check.rs"]
 mod check;

@@ -4,8 +4,8 @@
 //! need no switch. This crate is for the few that have to act inside a core, where they are guarded by `mutant::is`,
 //! which always returns false in a normal build.
 //!
-//! A switch exists only in tests and with the feature `mutants` of the crate that has the list. It has an effect on one
-//! thread, so a simulator on one thread switches a bug on for all of its members, and other tests are not affected.
+//! The switch is only compiled in tests, or with the `mutants` feature of the crate that defines the list. It is per
+//! thread, so a single-threaded simulator enables a bug for all of its members without affecting other tests.
 #![forbid(unsafe_code)]
 
 /// Defines the enum `Mutant`, the list `MUTANTS`, and the functions `is`, `switch_on` and `switch_on_in_process`.
@@ -46,7 +46,7 @@ macro_rules! injected_bugs {
             static BUG: ::std::cell::Cell<Option<Mutant>> = ::std::cell::Cell::new(BUG_OF_PROCESS.get().copied());
         }
 
-        /// Lets all threads begin with this bug. A program for tests calls it once, before it runs any core.
+        /// Enables this bug by default on all threads. A test binary calls it once, before running any core.
         #[cfg(any(test, feature = "mutants"))]
         #[allow(dead_code, reason = "not every crate's bugs are tested in real processes")]
         $visibility fn switch_on_in_process(bug: Mutant) {

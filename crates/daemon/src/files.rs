@@ -1,9 +1,9 @@
-//! New files and directories that survive a crash, and that a failure does not leave half-written.
+//! Creates files and directories durably, without leaving them half-written after a failure.
 //!
 //! A file is written under a temporary name in its directory, flushed and renamed. Then the
 //! directory is flushed. The umask applies to all modes.
 //!
-//! A killed process can leave a file named `.new-*`. It does not hinder the next attempt.
+//! A killed process can leave a `.new-*` file behind, which does not affect the next attempt.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Write};
@@ -31,7 +31,7 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> io::Result<()> {
 /// Creates a directory and its missing parents. Succeeds if the directory exists.
 ///
 /// # Errors
-/// The system's error.
+/// Returns any I/O error.
 pub fn create_dir(path: &Path, mode: u32) -> io::Result<()> {
     let missing: Vec<_> = path.ancestors().take_while(|dir| !dir.as_os_str().is_empty() && !dir.exists()).collect();
     DirBuilder::new().recursive(true).mode(mode).create(path)?;
@@ -46,22 +46,22 @@ pub struct NewFile {
 }
 
 impl NewFile {
-    /// Starts an empty file that will get this path.
+    /// Creates an empty temporary file that will be renamed to `path`.
     ///
     /// # Errors
-    /// The system's error.
+    /// Returns any I/O error.
     pub fn new(path: &Path, mode: u32) -> io::Result<Self> {
-        // The library would add the temporary name to the errors of its own `open`.
+        // If the library opened the file itself, its errors would include the temporary name.
         let open = |name: &Path| File::options().write(true).create_new(true).mode(mode).open(name);
         let file = tempfile::Builder::new().prefix(".new-").make_in(parent(path), open)?;
         Ok(NewFile { file, path: path.to_owned() })
     }
 
-    /// Like [`NewFile::new`], and writes and flushes the content. To create several files together,
-    /// call this for all of them first.
+    /// Like [`NewFile::new`], but also writes and flushes the content. To create several files together, call this for
+    /// all of them first.
     ///
     /// # Errors
-    /// The system's error.
+    /// Returns any I/O error.
     pub fn with_content(path: &Path, bytes: &[u8], mode: u32) -> io::Result<Self> {
         let mut file = NewFile::new(path, mode)?;
         file.write_all(bytes)?;
@@ -69,20 +69,20 @@ impl NewFile {
         Ok(file)
     }
 
-    /// Gives the file its path, unless that exists.
+    /// Moves the file to its final path, unless that path already exists.
     ///
     /// # Errors
-    /// [`ErrorKind::AlreadyExists`], or another error of the system. The file was not created.
+    /// Fails with [`ErrorKind::AlreadyExists`] or another I/O error. The file is not created in that case.
     pub fn create(self) -> io::Result<()> {
         self.file.as_file().sync_all()?;
         self.file.persist_noclobber(&self.path)?;
         flush_parent(&self.path).inspect_err(|_| drop(fs::remove_file(&self.path)))
     }
 
-    /// Gives the file its path, and replaces a file or symbolic link that has it.
+    /// Moves the file to its final path, replacing any file or symbolic link there.
     ///
     /// # Errors
-    /// The system's error. The path has the complete old or new content.
+    /// Returns any I/O error. The path then holds either the complete old content or the complete new content.
     pub fn replace(self) -> io::Result<()> {
         self.file.as_file().sync_all()?;
         self.file.persist(&self.path)?;
@@ -106,7 +106,7 @@ fn parent(path: &Path) -> &Path {
 
 fn flush_parent(path: &Path) -> io::Result<()> {
     match File::open(parent(path)).and_then(|dir| dir.sync_all()) {
-        // The user may write the directory but not read it, or the file system cannot flush directories.
+        // The directory is writable but not readable for this user, or the file system cannot flush directories.
         Err(error) if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::InvalidInput) => Ok(()),
         result => result,
     }

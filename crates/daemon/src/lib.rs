@@ -1,4 +1,4 @@
-//! What every long-running program needs, whatever it serves.
+//! Building blocks for long-running processes, independent of any particular service.
 //!
 //! | module | rule |
 //! |---|---|

@@ -1,15 +1,14 @@
-//! A page in Prometheus' text format, version 0.0.4.
+//! Builds a metrics page in the Prometheus text format, version 0.0.4.
 //!
-//! A family consists of its name, its type, a line of help, and its samples. docs/reference/metrics.md has
-//! the same help texts, and a test compares them.
+//! A metric family consists of a name, a type, a line of help text and its samples. docs/reference/metrics.md repeats
+//! the help texts, and a test checks that they match.
 
 use std::fmt::{self, Display, Write};
 
-/// The format as a media type.
+/// The media type of this format.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Declares constants of the type [`Family`]. Each has a kind, a name without the
-/// prefix of the program, and a help text.
+/// Declares [`Family`] constants, each with a kind, a name (without the application's prefix) and a help text.
 #[macro_export]
 macro_rules! families {
     ($($constant:ident: $kind:ident $name:literal $help:literal;)*) => {
@@ -21,20 +20,20 @@ macro_rules! families {
 /// A metric with all its samples.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Family {
-    /// Name without the prefix of the program.
+    /// Metric name, without the application's prefix.
     pub name: &'static str,
     /// Type of the metric.
     pub kind: Kind,
-    /// One line.
+    /// One line of help text.
     pub help: &'static str,
 }
 
 /// The type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Only rises while the process runs.
+    /// Only increases while the process runs.
     Counter,
-    /// Rises and falls.
+    /// Can go up and down.
     Gauge,
     /// Counts the values up to each bound.
     Histogram,
@@ -50,16 +49,16 @@ impl Display for Kind {
     }
 }
 
-/// The page that is being written.
+/// A metrics page under construction.
 #[derive(Debug)]
 pub struct Page {
-    /// Beginning of all names.
+    /// Prefix of every metric name.
     prefix: &'static str,
     text: String,
 }
 
 impl Page {
-    /// Starts an empty page. All names on it begin with this prefix.
+    /// Starts an empty page whose metric names all begin with `prefix`.
     pub fn new(prefix: &'static str) -> Self {
         Page { prefix, text: String::new() }
     }
@@ -97,15 +96,15 @@ impl Page {
         }
     }
 
-    /// Adds a family whose value is always 1, and whose labels have the information.
+    /// Adds an info-style family, whose value is always 1 and whose labels carry the information.
     pub fn facts(&mut self, family: &Family, labels: &[(&str, &str)]) {
         self.head(family);
         let labels: Vec<_> = labels.iter().map(|(label, text)| format!("{label}=\"{}\"", escaped(text))).collect();
         self.sample(family, format_args!("{{{}}} 1", labels.join(",")));
     }
 
-    /// Adds a histogram. Each class has its upper bound in seconds and its number of values.
-    /// `count` also includes the values above the last bound.
+    /// Adds a histogram. Each class is a bucket, given as its upper bound in seconds and its number of values. `count`
+    /// also includes the values above the last bound.
     pub fn histogram(&mut self, family: &Family, classes: impl Iterator<Item = (f64, u64)>, count: u64, sum: f64) {
         self.head(family);
         let mut below = 0;
@@ -130,7 +129,7 @@ impl Page {
         self.line(format_args!("# TYPE {prefix}_{name} {kind}"));
     }
 
-    /// Adds a sample. `rest` is the text after the name of the family.
+    /// Adds a sample. `rest` is the text that follows the family name.
     fn sample(&mut self, family: &Family, rest: fmt::Arguments<'_>) {
         let prefix = self.prefix;
         self.line(format_args!("{prefix}_{}{rest}", family.name));

@@ -1,16 +1,15 @@
-//! Standard output and standard error that never block the program.
+//! Non-blocking standard output and standard error.
 //!
-//! A full pipe, a stopped terminal or a slow disk can block a write for any length of time. After
-//! [`start`], text goes into a queue, and one thread for each stream writes it. A full queue drops
-//! its oldest lines, because the last lines of a program say why it ends. (The crate
-//! `tracing-appender` drops the newest.)
+//! A full pipe, a stopped terminal or a slow disk can block a write indefinitely. After [`start`], text is queued and
+//! written by one thread per stream. A full queue drops its oldest lines, because a process's last lines say why it
+//! exited. (The `tracing-appender` crate drops the newest.)
 //!
-//! Before [`start`], text is written directly, as a short command needs it.
+//! Before [`start`], text is written directly, which is what a short-lived command needs.
 //!
 //! # Limits
 //!
 //! - Queued lines are lost if the process is killed, or exits without [`flush`].
-//! - The order between the two streams is not kept.
+//! - Ordering between the two streams is not preserved.
 //! - The threads do not survive a fork.
 
 use std::backtrace::{Backtrace, BacktraceStatus};
@@ -25,13 +24,13 @@ use parking_lot::{Condvar, Mutex};
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 
-/// Size of the text that can wait for one stream: about 5000 log lines.
+/// How much text can be queued per stream: about 5000 log lines.
 const QUEUE_MAX_BYTES: usize = 1 << 20;
-/// Longest wait for the whole queue at exit. The wait for its last lines has the same limit.
+/// How long to wait at exit for the whole queue to drain. The same timeout applies again to its last lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
-/// Size of the last lines, which a slow reader gets at exit instead of the whole queue.
+/// How much of the queue's tail a slow reader gets at exit, instead of the whole queue.
 const LAST_LINES_MAX_BYTES: usize = 4 << 10;
-/// Longest wait for the message of a panic. The panic may end the process, or only one task.
+/// How long to wait for a panic message to be written. The panic may take down the process, or just one task.
 const PANIC_TIMEOUT: Duration = Duration::from_millis(100);
 
 static STREAMS: OnceLock<Streams> = OnceLock::new();
@@ -41,8 +40,7 @@ struct Streams {
     stderr: Arc<Stream>,
 }
 
-/// Makes all further output of this module, and the messages of panics, non-blocking. Later calls
-/// have no effect.
+/// Makes all further output through this module non-blocking, including panic messages. Later calls have no effect.
 pub fn start() {
     STREAMS.get_or_init(|| {
         std::panic::set_hook(Box::new(report_panic));
@@ -55,7 +53,7 @@ pub fn is_started() -> bool {
     STREAMS.get().is_some()
 }
 
-/// Writes whole lines, with their line ends, to standard output. Errors are ignored.
+/// Writes complete, newline-terminated lines to standard output. Errors are ignored.
 pub fn stdout(text: impl Into<Vec<u8>>) {
     match STREAMS.get() {
         Some(streams) => streams.stdout.push(text.into()),
@@ -63,7 +61,7 @@ pub fn stdout(text: impl Into<Vec<u8>>) {
     }
 }
 
-/// Writes whole lines, with their line ends, to standard error. Errors are ignored.
+/// Writes complete, newline-terminated lines to standard error. Errors are ignored.
 pub fn stderr(text: impl Into<Vec<u8>>) {
     match STREAMS.get() {
         Some(streams) => streams.stderr.push(text.into()),
@@ -124,7 +122,7 @@ fn report_panic(panic: &PanicHookInfo<'_>) {
     }
 }
 
-/// The queue of one file descriptor.
+/// The output queue for one file descriptor.
 #[derive(Default)]
 struct Stream {
     queue: Mutex<Queue>,
@@ -135,11 +133,11 @@ struct Stream {
 #[derive(Default)]
 struct Queue {
     texts: VecDeque<Vec<u8>>,
-    /// Size of `texts`.
+    /// Total size of `texts`.
     bytes: usize,
-    /// Start of the write that is under way.
+    /// When the current write started.
     writing_since: Option<Instant>,
-    /// Time for which callers have waited for that write.
+    /// How long callers have waited for that write.
     waited: Duration,
     dropped_lines: u64,
 }
@@ -149,7 +147,7 @@ impl Queue {
         self.texts.pop_front().inspect(|text| self.bytes -= text.len())
     }
 
-    /// Drops the oldest texts until the rest has at most this size. The newest text always stays.
+    /// Drops the oldest texts until the rest fits in `max_bytes`. The newest text is always kept.
     fn shorten(&mut self, max_bytes: usize) {
         while self.bytes > max_bytes && self.texts.len() > 1 {
             self.dropped_lines += self.pop().map_or(0, |text| line_count(&text));
@@ -158,7 +156,7 @@ impl Queue {
 }
 
 impl Stream {
-    /// If the system cannot start a thread, the stream behaves like one that is blocked.
+    /// If the thread cannot be spawned, the stream behaves as if it were blocked.
     fn start(name: &'static str, file: impl AsFd + Send + 'static) -> Arc<Stream> {
         let stream = Arc::new(Stream::default());
         let own = Arc::clone(&stream);
@@ -178,8 +176,8 @@ impl Stream {
         self.queue.lock().dropped_lines
     }
 
-    /// Waits until the queue is written, at most until `deadline`. All waits for the same write take
-    /// at most `total` together, so a blocked stream does not delay every caller.
+    /// Waits until the queue is written or `deadline` passes. All waits for the same write share a budget of `total`,
+    /// so a blocked stream does not delay every caller.
     fn wait_until_written(&self, deadline: Instant, total: Duration) {
         let mut queue = self.queue.lock();
         let begun = Instant::now();
@@ -211,7 +209,7 @@ impl Stream {
         }
     }
 
-    /// Ends the previous write, and waits for text.
+    /// Marks the previous write as finished, and waits for more text.
     fn next_text(&self) -> Vec<u8> {
         let mut queue = self.queue.lock();
         queue.waited = Duration::ZERO;
@@ -227,7 +225,7 @@ impl Stream {
     }
 }
 
-/// Writes without the lock of the standard library, which other threads may need.
+/// Writes without taking the standard library's lock, which other threads may need.
 fn write_all(file: BorrowedFd<'_>, mut text: &[u8]) -> Result<(), Errno> {
     while !text.is_empty() {
         match rustix::io::write(file, text) {
@@ -254,7 +252,7 @@ mod tests {
 
     use super::*;
 
-    /// More than a pipe and the queue hold.
+    /// More than the pipe and the queue can hold together.
     const LINES: u64 = 20_000;
 
     fn overfull(is_blocking: bool) -> (Arc<Stream>, PipeReader) {

@@ -1,6 +1,6 @@
-//! The code that depends on the operating system, for this crate and the programs above it.
+//! OS-specific code for this crate and the binaries that depend on it.
 //!
-//! `--cfg plumeria_portable` selects the fallback for macOS on Linux, too.
+//! `--cfg plumeria_portable` selects the macOS fallback on Linux as well.
 
 #[cfg(all(target_os = "linux", not(plumeria_portable)))]
 pub use linux::*;
@@ -18,10 +18,10 @@ mod linux {
     use rustix::event::{PollFd, PollFlags, Timespec, poll};
     use rustix::process::{Signal, set_parent_process_death_signal};
 
-    /// Types of file systems that lose their data in a power failure: tmpfs and ramfs.
+    /// File system types that lose their data in a power failure: tmpfs and ramfs.
     const MEMORY_FILE_SYSTEMS: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 
-    /// Makes the kernel send a signal to this process when the thread that started it ends.
+    /// Makes the kernel send a signal to this process when the thread that started it exits.
     pub fn signal_at_end_of_parent(signal: Signal) -> io::Result<()> {
         Ok(set_parent_process_death_signal(Some(signal))?)
     }
@@ -31,7 +31,7 @@ mod linux {
         SocketAddr::from_abstract_name(name)
     }
 
-    /// Returns whether the path exists on a file system in memory.
+    /// Returns whether the path exists on an in-memory file system.
     pub fn is_in_memory(path: &Path) -> bool {
         rustix::fs::statfs(path).is_ok_and(|system| MEMORY_FILE_SYSTEMS.contains(&(system.f_type as u32)))
     }
@@ -52,10 +52,10 @@ mod portable {
 
     use rustix::process::{Signal, getpid, getppid, kill_process};
 
-    /// Time between two checks of the parent process.
+    /// Interval at which the parent process is polled.
     const PARENT_POLL: Duration = Duration::from_millis(100);
 
-    /// Starts a thread that sends a signal to this process when its parent ends. An `exec` ends the thread.
+    /// Starts a thread that signals this process when its parent exits. The thread does not survive an `exec`.
     pub fn signal_at_end_of_parent(signal: Signal) -> io::Result<()> {
         let parent = getppid();
         let watch = move || {
@@ -72,7 +72,7 @@ mod portable {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    /// Always false. A RAM disk of macOS has the same file system as other disks.
+    /// Always false, because a macOS RAM disk uses the same file system as any other disk.
     pub fn is_in_memory(_: &Path) -> bool {
         false
     }

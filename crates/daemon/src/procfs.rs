@@ -1,7 +1,7 @@
 //! Reads `/proc/PID/stat` and `/proc/PID/status`.
 //!
-//! Both files contain the name of the process, which can have any bytes, so they are not read as UTF-8. Systems other
-//! than Linux lack the files, and every read fails there.
+//! Both files contain the process name, which can be arbitrary bytes, so they are not read as UTF-8. The files only
+//! exist on Linux, so every read fails on other systems.
 
 use std::fmt::Display;
 use std::{fs, io};
@@ -9,26 +9,26 @@ use std::{fs, io};
 /// Some fields of proc_pid_stat(5). The id of a process outside this PID namespace is 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stat {
-    /// File name of the program, cut to 15 bytes. Invalid UTF-8 is replaced.
+    /// File name of the executable, truncated to 15 bytes. Invalid UTF-8 is replaced.
     pub name: String,
     /// A letter, such as `Z` for a zombie.
     pub state: char,
-    /// Id of the parent.
+    /// Parent process id.
     pub parent: i32,
-    /// Id of the process group. It is -1 while the process is being reaped.
+    /// Process group id, or -1 while the process is being reaped.
     pub group: i32,
-    /// Id of the session. It is -1 while the process is being reaped.
+    /// Session id, or -1 while the process is being reaped.
     pub session: i32,
     /// The kernel's `PF_*` flags.
     pub flags: u64,
     /// Number of threads.
     pub threads: u64,
-    /// Start time, in clock ticks since the boot.
+    /// Start time, in clock ticks since boot.
     pub started_ticks: u64,
 }
 
 impl Stat {
-    /// Reads the file of a process or thread. Returns `None` if it is gone or hidden.
+    /// Reads the `stat` file of a process or thread. Returns `None` if it is gone or hidden.
     pub fn read(process: impl Display) -> Option<Stat> {
         Stat::parse(&fs::read(format!("/proc/{process}/stat")).ok()?)
     }
@@ -36,7 +36,7 @@ impl Stat {
     /// Parses the file's content. Returns `None` if it is incomplete.
     pub fn parse(bytes: &[u8]) -> Option<Stat> {
         let text = String::from_utf8_lossy(bytes);
-        // The name can contain parentheses too, so only the last one ends it.
+        // The name can itself contain parentheses, so it extends to the last closing one.
         let (name, rest) = text.split_once('(')?.1.rsplit_once(')')?;
         let fields: Vec<&str> = rest.split_whitespace().collect();
         // The man page numbers the fields from 1, and the name is the second.
@@ -59,10 +59,10 @@ impl Stat {
 pub struct Status(String);
 
 impl Status {
-    /// Reads the file of a process, a thread or `"self"`.
+    /// Reads the `status` file of a process, a thread or `"self"`.
     ///
     /// # Errors
-    /// The process is gone or hidden.
+    /// Fails if the process is gone or hidden.
     pub fn read(process: impl Display) -> io::Result<Status> {
         fs::read(format!("/proc/{process}/status")).map(|bytes| Status::parse(&bytes))
     }

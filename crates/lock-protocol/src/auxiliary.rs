@@ -1,6 +1,6 @@
-//! The auxiliary calls: transfers, reservations, the history, and an operator's questions to one member.
+//! Auxiliary calls: transfers, reservations, the history, and operator queries to a single member.
 //!
-//! They share the connections of [`crate::LockService`], with the number 100 in the place of a method's number.
+//! They share connections with [`crate::LockService`], and use 100 as their method number.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,52 +15,52 @@ use crate::history::{HistoryFilter, HistoryPage, HistoryQuery, Outage};
 use crate::reservation::{Reservation, ReservationAnswer, ReservationCall};
 use crate::{LockName, Outcome, Page, ParkedLock, RequestNumber, SessionId, Submission, TicketUse};
 
-/// Number of the variant [`Extended::Auxiliary`] on the wire.
+/// Wire number of the [`Extended::Auxiliary`] variant.
 const AUXILIARY: u32 = 100;
 
-/// A call. Its result is a `Result<AuxiliaryAnswer, Refusal>`.
+/// An auxiliary call. Its result is a `Result<AuxiliaryAnswer, Refusal>`.
 ///
-/// The positions of the variants are their numbers on the wire. Do not extend this enum: a new call is a method of the
-/// tarpc service, [`crate::LockService`].
+/// A variant's position is its number on the wire. Do not extend this enum: add new calls as methods of the tarpc
+/// service, [`crate::LockService`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuxiliaryCall {
     /// Reads the level from this member's state, whatever its role.
     Level,
-    /// Switches to clock tokens if the primary's settings allow them, and returns the new level. It needs the right
-    /// `members`. Repeating the call is safe.
+    /// Switches to clock tokens if the primary's settings allow them, and returns the new level. Requires the `members`
+    /// permission, and is safe to repeat.
     Upgrade,
-    /// Keeps the number of a retired call. A member refuses it.
+    /// Reserves the number of a retired call, which members reject.
     RetiredHistory(Box<(HistoryQuery, HistoryFilter)>),
     /// Like [`crate::LockService::submit`]. The requests with the listed numbers are transfers or claims.
     Submit(Submission, Vec<(RequestNumber, TicketUse)>),
     /// Lists the parked locks by name, as [`crate::LockService::list`] does.
     Parked {
-        /// Common beginning of the names.
+        /// Lists only names that start with this prefix.
         prefix: String,
         /// Last name of the previous page.
         after: Option<LockName>,
     },
-    /// Keeps the number of a retired call. A member refuses it.
+    /// Reserves the number of a retired call, which members reject.
     RetiredHistoryWithOutages(Box<(HistoryQuery, HistoryFilter)>),
-    /// Asks whether this member would help to create a cluster without an operator.
+    /// Asks whether this member would take part in bootstrapping a cluster without an operator.
     MayBootstrap,
-    /// Lets a member with this bootstrap code help to create a cluster during the next seconds. The code is empty
-    /// for a member that has none. It needs the right `members`.
+    /// Allows a member with this bootstrap code to take part in bootstrapping a cluster during the next few seconds.
+    /// The code is empty for a member that has none. Requires the `members` permission.
     AllowBootstrap(String),
     /// Reads this member's history whatever its role, with the outages in the span and the identities of the records'
     /// sessions. The filter applies before the query's limit.
     HistoryWithIdentities(Box<(HistoryQuery, HistoryFilter)>),
-    /// Reads this member's setting `preferred-primaries`.
+    /// Reads this member's `preferred-primaries` setting.
     PreferredPrimaries,
-    /// Reads this member's view for the backup that it has begun. It needs the right `backup`.
+    /// Reads this member's view for the backup in progress. Requires the `backup` permission.
     BackupView,
-    /// Asks whether this member has the setting `forward-listen`.
+    /// Asks whether `forward-listen` is set on this member.
     Forwards,
     /// Takes, extends or frees a reservation.
     Reservation(ReservationCall),
     /// Lists the reservations by name and id.
     Reservations {
-        /// Common beginning of the names.
+        /// Lists only names that start with this prefix.
         prefix: String,
         /// Whether the prefix is the whole name.
         is_exact: bool,
@@ -72,31 +72,31 @@ pub enum AuxiliaryCall {
 /// The answer to an [`AuxiliaryCall`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuxiliaryAnswer {
-    /// To `Level` and `Upgrade`.
+    /// Answers `Level` and `Upgrade`.
     Level(Level),
-    /// Keeps the number of a retired answer.
+    /// Reserves the number of a retired answer.
     RetiredHistory,
-    /// To `Submit`, in the order of the requests.
+    /// Answers `Submit`, in request order.
     Outcomes(Vec<Outcome>),
-    /// To `Parked`.
+    /// Answers `Parked`.
     Parked(Page<ParkedLock>),
-    /// Keeps the number of a retired answer.
+    /// Reserves the number of a retired answer.
     RetiredHistoryWithOutages,
-    /// To `MayBootstrap`.
+    /// Answers `MayBootstrap`.
     MayBootstrap(bool),
-    /// To `AllowBootstrap`.
+    /// Answers `AllowBootstrap`.
     BootstrapAllowed,
-    /// To `HistoryWithIdentities`, with the oldest outage first. A session without a known identity has no entry.
+    /// Answers `HistoryWithIdentities`, with the oldest outage first. Sessions without a known identity have no entry.
     HistoryWithIdentities(HistoryPage, Vec<Outage>, BTreeMap<SessionId, String>),
-    /// To `PreferredPrimaries`, ascending.
+    /// Answers `PreferredPrimaries`, in ascending order.
     PreferredPrimaries(Vec<u64>),
-    /// To `BackupView`. Empty if the member has no view to add.
+    /// Answers `BackupView`. Empty if the member has no view to add.
     BackupView(Vec<u8>),
-    /// To `Forwards`.
+    /// Answers `Forwards`.
     Forwards(bool),
-    /// To `Reservation`.
+    /// Answers `Reservation`.
     Reservation(ReservationAnswer),
-    /// To `Reservations`.
+    /// Answers `Reservations`.
     Reservations(Page<Reservation>),
 }
 
@@ -126,10 +126,11 @@ pub struct Level {
     pub wants_clock_tokens: bool,
 }
 
-/// A request or response of a tarpc service, or an auxiliary one. The service's messages keep their bytes.
+/// A request or response that either belongs to a tarpc service or is auxiliary. Wrapping does not change the encoding
+/// of the service's messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Extended<Base, Auxiliary> {
-    /// A message of the service.
+    /// A message of the tarpc service.
     Base(Base),
     /// An auxiliary message.
     Auxiliary(Auxiliary),

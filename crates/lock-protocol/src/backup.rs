@@ -1,4 +1,4 @@
-//! The file format of a backup: the state of a cluster after one committed op.
+//! The backup file format. A backup holds a cluster's state as of one committed op.
 //!
 //! ```text
 //!   magic and version (8) │ header length (4) │ header │ header checksum (4) │ state
@@ -7,30 +7,29 @@
 //! Lengths are in bytes. Numbers are little endian, checksums are CRC32C and the header is encoded
 //! with postcard. `lock-server` defines the format of the state.
 //!
-//! In version 2, the header continues with the member's view, which lists the members of the cluster. Its length and
-//! checksum include the view, whose format `lock-server` defines, too. A backup without a view has version 1.
+//! In version 2, the header is followed by the member's view, which lists the cluster's members. The header's length
+//! and checksum cover the view, whose format is also defined by `lock-server`. A backup without a view uses version 1.
 //!
-//! The member computes the checksum of the state when it takes the backup. The program that writes
-//! the file and the program that reads it both verify it. The file ends with the state, so a
-//! missing or extra byte is an error.
+//! The member checksums the state when it takes the backup, and both the writer and the reader of the file verify that
+//! checksum. The file ends with the state, so a missing or extra byte is an error.
 
 use std::fmt;
 use std::io::{self, Read, Write};
 
 use serde::{Deserialize, Serialize};
 
-/// "PLUMBAK", then the latest version of the format.
+/// "PLUMBAK", followed by the latest format version.
 const MAGIC: [u8; 8] = *b"PLUMBAK\x02";
 /// Length of the part of `MAGIC` before the version.
 const NAME_BYTES: usize = 7;
-/// Largest accepted header, in bytes. A real header has the cluster's name, the members' addresses, and less
-/// than 1,000 other bytes.
+/// Maximum header size, in bytes. A real header holds the cluster name, the member addresses, and fewer than 1,000
+/// other bytes.
 const HEADER_MAX_BYTES: usize = 64 << 10;
-/// Most bytes of the state in one answer. It is small because an answer stays in the server's
-/// memory until the client reads it.
+/// Maximum number of state bytes per response. It is small because a response stays in the server's memory until the
+/// client reads it.
 pub const BACKUP_PART_MAX_BYTES: usize = 64 << 10;
 
-/// The header of a backup. New fields need a new version of the format.
+/// The header of a backup. Adding a field requires a new format version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupHeader {
     /// Id of the cluster.
@@ -55,8 +54,7 @@ pub struct BackupHeader {
 /// A request for a backup. Variants are only added at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BackupRequest {
-    /// Takes the current state. The member holds it until the client has fetched it or stops
-    /// asking.
+    /// Captures the current state, which the member keeps until the client has fetched it or stops asking.
     Begin,
     /// Fetches the next part of the state.
     Part {
@@ -89,7 +87,7 @@ pub enum BackupError {
         MAGIC[NAME_BYTES]
     )]
     Version {
-        /// Version of the file.
+        /// Format version of the file.
         found: u8,
     },
     /// The file is truncated.
@@ -123,7 +121,7 @@ impl BackupHeader {
     /// Splits a whole backup file into its header and its state, and verifies both.
     ///
     /// # Errors
-    /// The file is not a backup, has another version, or is incomplete or damaged.
+    /// Fails if the file is not a backup, has an unsupported version, or is incomplete or damaged.
     pub fn read(file: &[u8]) -> Result<(BackupHeader, &[u8]), BackupError> {
         Self::read_with_view(file).map(|(header, _, state)| (header, state))
     }
@@ -131,7 +129,7 @@ impl BackupHeader {
     /// Returns the header, the view and the state. The view is empty in version 1.
     ///
     /// # Errors
-    /// As [`BackupHeader::read`].
+    /// Same as [`BackupHeader::read`].
     #[doc(hidden)]
     pub fn read_with_view(file: &[u8]) -> Result<(BackupHeader, &[u8], &[u8]), BackupError> {
         let rest = file.strip_prefix(&MAGIC[..NAME_BYTES]).ok_or(BackupError::Foreign)?;
@@ -146,12 +144,12 @@ impl BackupHeader {
         if length > HEADER_MAX_BYTES {
             return Err(BackupError::Damaged("the header is too long"));
         }
-        // The length and the checksum have 4 bytes each.
+        // The length and the checksum take 4 bytes each.
         let state_offset = (MAGIC.len() + 8 + length) as u64;
         let (bytes, rest) = rest.split_at_checked(length).ok_or(cut(state_offset))?;
         let (checksum, state) = rest.split_first_chunk().ok_or(cut(state_offset))?;
 
-        // The checksum does not cover the version, so the version is compared with the content.
+        // The checksum does not cover the version, so check the version against the content.
         let is_intact = crc32c::crc32c(bytes) == u32::from_le_bytes(*checksum);
         let (header, view) = match postcard::take_from_bytes::<BackupHeader>(bytes) {
             Ok((header, view)) if is_intact && *version == version_with(view) => (header, view),
@@ -179,17 +177,17 @@ impl BackupHeader {
     }
 }
 
-/// Reads a backup file for [`BackupHeader::read`]. It stops as soon as the bytes cannot be a backup, so that a large
-/// unrelated file does not exhaust the memory.
+/// Reads a backup file for [`BackupHeader::read`]. Stops as soon as the input cannot be a backup, so that a large
+/// unrelated file does not exhaust memory.
 ///
 /// # Errors
-/// The input cannot be read.
+/// Fails if the input cannot be read.
 pub fn read_backup(mut input: impl Read) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     // This is enough to recognise a backup, and to learn the length of its header.
     let mut wanted = MAGIC.len() as u64 + 4;
     loop {
-        // One more byte shows whether the file continues.
+        // Read one extra byte to find out whether the file is longer.
         input.by_ref().take((wanted - bytes.len() as u64).saturating_add(1)).read_to_end(&mut bytes)?;
         let continues = bytes.len() as u64 > wanted;
         if continues && let Err(BackupError::Cut { expected, .. }) = BackupHeader::read(&bytes) {
@@ -200,7 +198,7 @@ pub fn read_backup(mut input: impl Read) -> io::Result<Vec<u8>> {
     }
 }
 
-/// The oldest version of the format that can store this view.
+/// The oldest format version that can store this view.
 fn version_with(view: &[u8]) -> u8 {
     if view.is_empty() { 1 } else { 2 }
 }
@@ -220,10 +218,10 @@ impl<W> fmt::Debug for BackupWriter<W> {
 }
 
 impl<W: Write> BackupWriter<W> {
-    /// Writes the header with the answer to [`crate::AuxiliaryCall::BackupView`].
+    /// Writes the header, including the view returned by [`crate::AuxiliaryCall::BackupView`].
     ///
     /// # Errors
-    /// The header cannot be written.
+    /// Fails if the header cannot be written.
     pub fn begin(mut to: W, header: BackupHeader, view: &[u8]) -> io::Result<Self> {
         to.write_all(&header.encode_with_view(view))?;
         Ok(BackupWriter { to, header, written: 0, checksum: 0 })
@@ -232,7 +230,7 @@ impl<W: Write> BackupWriter<W> {
     /// Writes the next part of the state.
     ///
     /// # Errors
-    /// The part cannot be written, or the state is longer than the header says.
+    /// Fails if the part cannot be written, or the state is longer than the header says.
     pub fn part(&mut self, bytes: &[u8]) -> io::Result<()> {
         self.written += bytes.len() as u64;
         if self.written > self.header.state_bytes {
@@ -242,15 +240,15 @@ impl<W: Write> BackupWriter<W> {
         self.to.write_all(bytes)
     }
 
-    /// Bytes of the state written so far: the offset of the next part.
+    /// Number of state bytes written so far, which is the offset of the next part.
     pub fn written(&self) -> u64 {
         self.written
     }
 
-    /// Ends the backup after its last part, and returns the writer.
+    /// Finishes the backup after its last part, and returns the writer.
     ///
     /// # Errors
-    /// The state is incomplete, or its checksum is wrong.
+    /// Fails if the state is incomplete or its checksum does not match.
     pub fn finish(self) -> io::Result<W> {
         let is_whole = (self.written, self.checksum) == (self.header.state_bytes, self.header.state_crc32c);
         if !is_whole {

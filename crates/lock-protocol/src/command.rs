@@ -1,46 +1,45 @@
-//! The commands of a session and their outcomes.
+//! The commands that a session can send, and their outcomes.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{FencingToken, LockName, LockSet, Mode, PermitSize, RequestNumber, SessionId};
 
-/// Size of a session's request window: the request numbers from its floor on that the session may
-/// use. The server answers a higher number with [`Outcome::LimitReached`]. The window is smaller
-/// while the server's tables are full.
+/// Size of a session's request window: how many request numbers it may use, starting at its floor. The server answers a
+/// higher number with [`Outcome::LimitReached`]. The window shrinks while the server's tables are full.
 pub const REQUEST_WINDOW: u64 = 4096;
-/// Most requests in one [`Submission`]. Larger batches are not faster. With this limit, a reply is
-/// much smaller than the largest frame.
+/// Maximum number of requests in one [`Submission`]. Larger batches are no faster, and this limit keeps a reply well
+/// below the maximum frame size.
 pub const SUBMISSION_MAX_REQUESTS: usize = 256;
 
-/// An operation on one lock, lock set or permit. Variants are only added at the end.
+/// An operation on one lock, lock set or permit. New variants are only appended.
 ///
-/// For each lock, a session has at most one unanswered command, with the exceptions of L13.
+/// A session has at most one outstanding command per lock, except as allowed by L13.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// Acquires the lock or joins the end of its queue. If the session holds the lock already, the
-    /// outcome is `AlreadyHeld`.
+    /// Acquires the lock or joins the end of its queue. If the session already holds the lock, the outcome is
+    /// `AlreadyHeld`.
     Acquire {
         /// The lock.
         name: LockName,
-        /// Wanted mode.
+        /// Requested mode.
         mode: Mode,
     },
-    /// Withdraws an acquire. The session leaves the queue. If the lock was granted in the meantime,
-    /// the grant ends in this op.
+    /// Withdraws an acquire and removes the session from the queue. If the lock was granted in the meantime, this op
+    /// releases it.
     Cancel {
         /// The lock.
         name: LockName,
         /// Number of the request to withdraw: an acquire, a release with a requeue, or an upgrade.
         acquire: RequestNumber,
     },
-    /// Ends a grant. The next session in the queue gets the lock in the same op.
+    /// Releases a grant. The same op grants the lock to the next session in the queue.
     Release {
         /// The lock.
         name: LockName,
         /// Fencing token of the grant.
         token: FencingToken,
-        /// If set, the session joins the end of the queue again in the same op and waits for this
-        /// mode. The new acquire has the number of this request.
+        /// If set, the session rejoins the end of the queue in the same op and waits for this mode. The new acquire
+        /// uses this request's number.
         requeue: Option<Mode>,
     },
     /// Turns an exclusive grant into a shared one with the same token.
@@ -50,29 +49,28 @@ pub enum Command {
         /// Fencing token of the grant.
         token: FencingToken,
     },
-    /// Replaces a shared grant by an exclusive one, if no other session holds the lock or waits for
-    /// it. Otherwise nothing changes. The session does not wait, because two holders that wait for
-    /// each other would never finish (L15).
+    /// Replaces a shared grant with an exclusive one if no other session holds the lock or is waiting for it, and
+    /// otherwise changes nothing. The session never waits, because two holders waiting for each other would deadlock
+    /// (L15).
     Upgrade {
         /// The lock.
         name: LockName,
         /// Fencing token of the shared grant.
         token: FencingToken,
     },
-    /// Acquires all locks of the set in one op, or joins the end of each lock's queue. The session
-    /// holds none of the locks until it has them all (L19).
+    /// Acquires all locks in the set in one op, or joins the end of each lock's queue. The session holds none of the
+    /// locks until it can have them all (L19).
     ///
-    /// A client sends this command only if it holds none of these locks and waits for none of them.
-    /// If the server still has a grant or a place in a queue for one of them, it ends that first.
-    /// Later, each lock has its own grant with the number of this request. The client repeats,
-    /// cancels and releases it like any other grant. While the set waits, a cancel for one of its
-    /// locks withdraws the whole set.
+    /// A client sends this command only if it neither holds nor is waiting for any of these locks. If the server still
+    /// has a grant or queue entry for one of them, it removes that first. Once granted, each lock has its own grant
+    /// under this request's number, which the client repeats, cancels and releases like any other. While the set is
+    /// waiting, cancelling one of its locks withdraws the whole set.
     AcquireAll {
         /// The locks.
         set: LockSet,
     },
-    /// Acquires a permit of a semaphore or joins the end of its queue (L33). The number of this
-    /// request identifies the permit. A client may repeat it while it is queued (L11).
+    /// Acquires a semaphore permit or joins the end of the semaphore's queue (L33). This request's number identifies
+    /// the permit. A client may repeat the request while it is queued (L11).
     AcquirePermit {
         /// The semaphore.
         name: LockName,
@@ -81,18 +79,18 @@ pub enum Command {
         /// If false, the outcome is `NoPermit` instead of `Queued`.
         wait: bool,
     },
-    /// Ends a permit, whether it waits, is held, or was taken by force. An acquire that has not
-    /// arrived yet will not be executed. The outcome is `Cancelled`, also if there is no such permit.
+    /// Gives up a permit, whether it is queued, held or forcibly released. If the acquire has not arrived yet, it will
+    /// never be executed. The outcome is `Cancelled`, even if there is no such permit.
     ReleasePermit {
         /// The semaphore.
         name: LockName,
-        /// Number of the acquire.
+        /// Request number of the acquire.
         acquire: RequestNumber,
     },
 }
 
 impl Command {
-    /// Names of the locks that the command concerns. A permit concerns no lock.
+    /// Names of the locks that the command affects. A permit command affects none.
     pub fn names(&self) -> impl Iterator<Item = &LockName> {
         let (one, all) = match self {
             Command::AcquireAll { set } => (None, Some(set.iter().map(|(name, _)| name))),
@@ -102,12 +100,12 @@ impl Command {
         one.into_iter().chain(all.into_iter().flatten())
     }
 
-    /// Whether the command concerns a semaphore.
+    /// Whether the command applies to a semaphore.
     pub fn is_for_permit(&self) -> bool {
         matches!(self, Command::AcquirePermit { .. } | Command::ReleasePermit { .. })
     }
 
-    /// Name of the lock or semaphore that the command concerns, or of the first lock of a set.
+    /// Name of the lock or semaphore that the command applies to, or of the first lock in a set.
     pub fn name(&self) -> &LockName {
         match self {
             Command::AcquireAll { set } => set.first(),
@@ -125,46 +123,45 @@ impl Command {
 /// A numbered command.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// Number of the request. It stays the same when the client sends the request again.
+    /// Request number, which stays the same when the client resends the request.
     pub number: RequestNumber,
     /// The command.
     pub command: Command,
 }
 
-/// Requests of one session. The server executes them in this order, each as its own op.
+/// A batch of requests from one session. The server executes them in order, each as its own op.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Submission {
     /// The session that sends the requests.
     pub session: SessionId,
-    /// The client's floor: its lowest request number without an answer. Below the floor, the client
-    /// repeats only acquires that were answered with [`Outcome::Queued`].
+    /// The client's floor: its lowest unanswered request number. Below the floor, the client only repeats acquires that
+    /// were answered with [`Outcome::Queued`].
     pub floor: RequestNumber,
     /// The requests, at most [`SUBMISSION_MAX_REQUESTS`].
     pub requests: Vec<Request>,
 }
 
-/// The answer to a [`Request`]. Variants are only added at the end.
+/// The answer to a [`Request`]. New variants are only appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     /// The session holds the lock, or all locks of the set.
     Granted {
-        /// Fencing token of the grant. All grants of a set have the same one.
+        /// Fencing token of the grant. All grants in a set share one token.
         token: FencingToken,
-        /// Whether a session that wants a conflicting mode waits for the lock, or for any lock of
-        /// the set. If so, the client gives the lock back after use and does not wait for a revoke.
+        /// Whether another session is waiting for the lock, or any lock in the set, in a conflicting mode. If so, the
+        /// client gives the lock back after use without waiting for a revoke.
         others_waiting: bool,
     },
-    /// The session waits in the queue.
+    /// The session is waiting in the queue.
     Queued,
     /// The grant has ended.
     Released {
-        /// Result of the requeue. `None` if the request asked for none, or if a limit did not allow
-        /// it.
+        /// Result of the requeue. `None` if none was requested, or if a limit prevented it.
         requeued: Option<Requeued>,
     },
-    /// The grant is shared.
+    /// The grant is now shared.
     Downgraded,
-    /// The acquire is withdrawn. If it had been granted, that grant has ended.
+    /// The acquire was withdrawn. If it had already been granted, the grant was released.
     Cancelled,
     /// The session tried to acquire a lock that it already holds.
     AlreadyHeld {
@@ -173,47 +170,47 @@ pub enum Outcome {
         /// Mode of the existing grant.
         mode: Mode,
     },
-    /// The session does not have the grant that it wants to release, downgrade or upgrade.
+    /// The session does not hold the grant that it tried to release, downgrade or upgrade.
     NotHeld,
-    /// The client repeated an acquire whose grant has ended or which was cancelled.
+    /// The client repeated an acquire that was cancelled or whose grant has ended.
     Gone,
     /// The session has ended or never existed. It holds no locks.
     SessionGone,
-    /// The request number is below the floor. The server executed nothing.
+    /// The request number is below the floor, so the request was not executed.
     BelowFloor,
-    /// The request number is beyond the window, or a limit on locks or waiters is reached. The
-    /// server executed nothing.
+    /// The request number is beyond the window, or a limit on locks or waiters has been reached. The request was not
+    /// executed.
     LimitReached {
-        /// Description of the limit, for people.
+        /// Human-readable description of the limit.
         limit: String,
     },
-    /// The session holds the lock exclusively. A grant that was exclusive already is unchanged.
+    /// The session now holds the lock exclusively. A grant that was already exclusive is unchanged.
     Upgraded {
         /// Fencing token of the exclusive grant.
         token: FencingToken,
     },
-    /// Another session holds the lock or waits for it. The grant is unchanged.
+    /// Another session holds the lock or is waiting for it. The grant is unchanged.
     NotUpgraded,
-    /// The access rules do not allow this client to acquire the lock. The server executed nothing.
+    /// The access rules do not allow this client to acquire the lock. The request was not executed.
     Denied {
-        /// The client and the forbidden action, for people.
+        /// Human-readable description of the client and the forbidden action.
         reason: String,
     },
     /// The session holds the permit.
     PermitGranted {
         /// Fencing token of the permit.
         token: FencingToken,
-        /// The lowest number that no other permit of the semaphore had at the grant.
+        /// The lowest number that no other permit of the semaphore had when this one was granted.
         slot: u32,
     },
-    /// The permit would have to wait, and the request did not allow that.
+    /// No permit is available right now, and the request did not allow waiting.
     NoPermit,
 }
 
 /// The result of the requeue in a [`Command::Release`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Requeued {
-    /// The session waits in the queue.
+    /// The session is waiting in the queue.
     Queued,
     /// No other session conflicted, so the lock was granted to this session again.
     Granted {

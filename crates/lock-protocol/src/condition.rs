@@ -1,18 +1,18 @@
-//! The conditions of a member on which other processes act.
+//! Member conditions that other processes act on.
 //!
-//! [`MemberStatus`] has no field for them, so they travel as phrases in its text `waits_for`. Deployed members and
-//! clients write and search for the same phrases, so they never change.
+//! [`MemberStatus`] has no field for them, so they are sent as phrases in its `waits_for` text. Deployed members and
+//! clients write and match these exact phrases, so they must never change.
 
 use std::fmt;
 
 use crate::MemberStatus;
 
-/// A condition that a member reports in its status. `Display` writes the phrase, which begins a sentence.
+/// A condition that a member reports in its status. `Display` writes the phrase, which is the start of a sentence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// The primary of a restored cluster has paused its countdown, because old members could form another cluster.
     AwaitsOldMembers,
-    /// The primary of a restored cluster counts down until the leases of the old cluster have ended.
+    /// The primary of a restored cluster is counting down until the old cluster's leases have expired.
     AwaitsOldLeases,
     /// The member's disk is full.
     DiskFull,

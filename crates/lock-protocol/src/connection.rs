@@ -1,4 +1,4 @@
-//! One connection for any number of sessions, with their requests, renewals and notices.
+//! Lets any number of sessions share one connection for their requests, renewals and notices.
 //!
 //! ```text
 //! client                                     primary
@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Notice, Refusal, Renewed, SessionId};
 
-/// Most sessions in one call of `attach` or `renew_waits`.
+/// Maximum number of sessions in one `attach` or `renew_waits` call.
 pub const SESSIONS_IN_CALL_MAX: usize = 4096;
-/// Longest time for which a member holds back the answer to `fetch_mail`, ms.
+/// How long a member may hold back its response to `fetch_mail`, in ms.
 pub const NOTICE_WAIT_MAX_MS: u64 = 600_000;
 
 /// Proves that a session belongs to the client (L30).
@@ -33,7 +33,7 @@ impl std::fmt::Debug for SessionProof {
     }
 }
 
-/// Notices for one of the sessions of a connection.
+/// Notices for one of a connection's sessions.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionNotices {
     /// The receiving session.
@@ -42,23 +42,22 @@ pub struct SessionNotices {
     pub notices: Vec<Notice>,
 }
 
-/// The answer to the keep-alives of one call.
+/// The response to a batch of keep-alives.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RenewedSessions {
-    /// One answer for each keep-alive. It concerns only its own session (L31).
+    /// One answer per keep-alive, which applies only to that session (L31).
     pub answers: Vec<(SessionId, Result<Renewed, Refusal>)>,
-    /// State of the primary that concerns all its clients.
+    /// The primary's load, which applies to all of its clients.
     pub load: Load,
 }
 
 /// What a primary asks of its clients, so that they do not overload the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Load {
-    /// Time that a member needs to take over all connections of this primary, ms. A client that loses
-    /// its primary waits for a random part of this time before it dials, and adds the whole time to
-    /// its timeouts (L32).
+    /// How long a member needs to take over all of this primary's connections, in ms. A client that loses its primary
+    /// waits a random fraction of this time before dialling, and adds the full time to its timeouts (L32).
     pub spread_ms: u32,
-    /// The cluster or the client's identity is near its limit of lock entries. The client gives back the
+    /// Whether the cluster or the client's identity is close to its limit on lock entries. If so, the client gives back
     /// locks that it has not used for a second.
     pub is_crowded: bool,
 }

@@ -1,4 +1,4 @@
-//! Locks that an operator takes by force from a holder that does not give them back (L23).
+//! Forced releases, with which an operator takes a lock from a holder that does not give it back (L23).
 
 use serde::{Deserialize, Serialize};
 

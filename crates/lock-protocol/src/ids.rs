@@ -1,4 +1,4 @@
-//! Names and numbers, each with its own type.
+//! Newtypes for names and numbers.
 
 use std::borrow::Borrow;
 use std::fmt;
@@ -68,15 +68,15 @@ impl AsRef<str> for LockName {
     }
 }
 
-/// A name hashes and compares like its text, so maps can be searched with a text.
+/// A name hashes and compares like its string, so maps can be looked up by `&str`.
 impl Borrow<str> for LockName {
     fn borrow(&self) -> &str {
         &self.0
     }
 }
 
-// Written by hand, because the derived code would copy the text once more. Most of the bytes that a
-// server decodes are names.
+// Handwritten because the derived code would make an extra copy of the string, and names make up most of the bytes that
+// a server decodes.
 impl Serialize for LockName {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&self.0)
@@ -143,8 +143,7 @@ impl fmt::Display for Mode {
 #[serde(transparent)]
 pub struct SessionId(pub u64);
 
-/// The number of a request within its session, from 1. It stays the same when the request is
-/// repeated.
+/// The number of a request within its session, starting at 1. It stays the same when the request is repeated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct RequestNumber(pub u64);

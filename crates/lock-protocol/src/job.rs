@@ -1,4 +1,4 @@
-//! Jobs: the latest run of each, with its schedule and its outcome (L39).
+//! Jobs: the latest run of each, with its schedule and outcome (L39).
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +8,7 @@ use crate::{LockName, Mark, Marked, SessionId, SetMark};
 pub const SCHEDULE_MAX_BYTES: usize = 255;
 /// Maximum length of a [`Schedule`]'s time zone, in bytes.
 pub const TIME_ZONE_MAX_BYTES: usize = 64;
-/// Longest time that a run may take to begin before its job is overdue, ms.
+/// How late a run may start before its job is overdue, in ms.
 const START_GRACE_MAX_MS: u64 = 60_000;
 
 /// A job's schedule. Members store these strings without interpreting them.
@@ -26,15 +26,15 @@ pub struct Schedule {
 /// Begins a run, under the same conditions as a [`SetMark`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BeginRun {
-    /// The attempt and its period. A client that does not hold the lock can send token 0 and
-    /// `only_check`, to learn of the latest run.
+    /// The attempt and its period. A client that does not hold the lock can send token 0 and `only_check` to find out
+    /// about the latest run.
     pub mark: SetMark,
     /// A job with a schedule is stored until an operator deletes it.
     pub schedule: Option<Schedule>,
-    /// If true, the period counts as done only when the run has succeeded.
+    /// If true, the period only counts as done once the run has succeeded.
     pub marks_on_success: bool,
-    /// Whether the client always sends an [`EndRun`] before it releases the lock. Then a run without
-    /// one is lost. Otherwise its outcome is unknown.
+    /// Whether the client always sends an [`EndRun`] before releasing the lock. If so, a run without one counts as
+    /// lost. Otherwise its outcome is unknown.
     pub reports_end: bool,
 }
 
@@ -45,8 +45,8 @@ impl From<SetMark> for BeginRun {
     }
 }
 
-/// The answer to a [`BeginRun`]. If the client may not list the name, the marks in it have no session,
-/// client, host and process.
+/// The answer to a [`BeginRun`]. If the client may not list the name, its marks omit the session, client, host and
+/// process.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Begun {
     /// Whether the period belongs to this attempt.
@@ -66,7 +66,7 @@ pub struct EndRun {
     pub number: u64,
     /// Any outcome except [`RunOutcome::Running`].
     pub outcome: RunOutcome,
-    /// End of the run by the clock of its host, in ms since 1970.
+    /// When the run ended, in ms since 1970 by its host's clock.
     pub ended_ms: u64,
 }
 
@@ -127,7 +127,7 @@ impl Job {
         self.outcome == RunOutcome::Running && self.has_next_start_passed(now_ms)
     }
 
-    /// A scheduler gets a minute to start the job, at most half a period.
+    /// Gives the scheduler a minute to start the job, or half a period if that is shorter.
     fn has_next_start_passed(&self, now_ms: u64) -> bool {
         let period = self.run.period;
         let next_ms = self.schedule.as_ref().map_or(period.until_ms(), |schedule| schedule.next_start_ms);

@@ -1,8 +1,8 @@
-//! Pages of permits, marks, sessions and waits.
+//! Paged listings of permits, marks, sessions and waits.
 //!
-//! The primary reads a page from its own state, after an op has shown that it is still the primary.
-//! So a page is never stale, and the other members need not know the listing. Each page shows the
-//! state after an op of its own, and has at most [`crate::PAGE_MAX_ENTRIES`] entries.
+//! The primary reads a page from its own state, after an op has confirmed that it is still the primary. A page is
+//! therefore never stale, and the other members do not need to understand the listing. Each page reflects the state
+//! after its own op, and has at most [`crate::PAGE_MAX_ENTRIES`] entries.
 
 use std::fmt;
 
@@ -140,7 +140,7 @@ impl fmt::Display for Resource {
 pub struct WaitQueue {
     /// The lock or semaphore.
     pub resource: Resource,
-    /// Its holders. A lock has none if its first waiter is a lock set that waits for another lock.
+    /// Its holders. A lock has none if its first waiter is a lock set that is still waiting for another lock.
     pub holders: Vec<Party>,
     /// Its waiters, in queue order.
     pub waiters: Vec<Party>,

@@ -7,7 +7,7 @@ use crate::{LockName, Mode};
 /// Maximum number of locks in a [`LockSet`]. A single op grants them all, and ops must stay short.
 pub const LOCK_SET_MAX: usize = 64;
 
-/// A lock set: 1 to [`LOCK_SET_MAX`] different locks, ordered by name, each with its wanted mode.
+/// A lock set: 1 to [`LOCK_SET_MAX`] distinct locks, sorted by name, each with its requested mode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Vec<(LockName, Mode)>")]
 pub struct LockSet(Vec<(LockName, Mode)>);
@@ -30,11 +30,10 @@ pub enum LockSetError {
 }
 
 impl LockSet {
-    /// Makes a set from locks in any order. A lock that occurs twice is wanted in the stronger
-    /// mode.
+    /// Creates a set from locks in any order. A lock that appears twice is requested in the stronger mode.
     ///
     /// # Errors
-    /// There is no lock, or there are more than [`LOCK_SET_MAX`].
+    /// Fails if there are no locks, or more than [`LOCK_SET_MAX`].
     pub fn new(locks: impl IntoIterator<Item = (LockName, Mode)>) -> Result<Self, LockSetError> {
         let mut locks: Vec<_> = locks.into_iter().collect();
         // The stronger mode comes first, and `dedup_by` keeps the first.
@@ -43,7 +42,7 @@ impl LockSet {
         LockSet::try_from(locks)
     }
 
-    /// The locks and their wanted modes, ordered by name.
+    /// The locks and their requested modes, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&LockName, Mode)> {
         self.0.iter().map(|(name, mode)| (name, *mode))
     }

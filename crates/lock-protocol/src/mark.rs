@@ -115,9 +115,9 @@ pub struct Mark {
     pub token: FencingToken,
 }
 
-/// Marks a period as done, unless the name has a mark that ends after the start of the period. Only
-/// the exclusive holder of the lock with this name may do that. After a change of the job's schedule, a period
-/// can also replace a mark whose run and period began before it (L35).
+/// Marks a period as done, unless the name already has a mark that ends after the period starts. Only the exclusive
+/// holder of the lock with this name may set a mark. After the job's schedule changes, a period can also replace a mark
+/// whose run and period both began before it (L35).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetMark {
     /// The session that holds the lock.
@@ -126,8 +126,8 @@ pub struct SetMark {
     pub name: LockName,
     /// Fencing token of the grant.
     pub token: FencingToken,
-    /// Number of the attempt, unique within the session. A repetition has the same number and
-    /// succeeds again. Another local user of the same grant has another number, and fails.
+    /// Attempt number, unique within the session. A retry uses the same number and succeeds again, whereas another
+    /// local user of the same grant uses a different number and fails.
     pub number: u64,
     /// The period to mark.
     pub period: Period,
@@ -137,18 +137,18 @@ pub struct SetMark {
     pub only_check: bool,
 }
 
-/// The answer to a [`SetMark`]. Variants are only added at the end.
+/// The answer to a [`SetMark`]. New variants are only appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Marked {
     /// The period belongs to this attempt.
     Yours,
     /// Another run has marked this period or a later one.
     Taken(Mark),
-    /// The session does not have this grant, or the grant is shared.
+    /// The session does not hold this grant, or the grant is shared.
     NotHeld,
-    /// The limit on lock entries is reached.
+    /// The limit on lock entries has been reached.
     LimitReached {
-        /// The limit, for people.
+        /// Human-readable description of the limit.
         limit: String,
     },
 }

@@ -1,11 +1,10 @@
-//! Permits of semaphores (L33).
+//! Semaphore permits (L33).
 //!
-//! Semaphores have names of their own, apart from locks. A permit belongs to one request, so a
-//! session can hold several permits of a semaphore and wait for more. It is never cached or revoked.
+//! Semaphores have their own namespace, separate from locks. A permit belongs to one request, so a session can hold
+//! several permits of a semaphore and wait for more. Permits are never cached or revoked.
 //!
-//! The fencing token of a permit is the number of the op that asked for it. A semaphore grants
-//! permits strictly in that order. So tokens rise from grant to grant, and a token identifies one
-//! permit, also while it waits.
+//! A permit's fencing token is the number of the op that requested it. A semaphore grants permits strictly in that
+//! order, so tokens increase from grant to grant, and a token identifies one permit even while it is still waiting.
 
 use serde::{Deserialize, Serialize};
 
@@ -80,12 +79,12 @@ impl TryFrom<UncheckedSize> for PermitSize {
     }
 }
 
-/// A permit that is held or awaited.
+/// A permit that is held or being waited for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PermitEntry {
     /// Name of the semaphore.
     pub name: LockName,
-    /// Fencing token that the permit has, or will have when it is granted.
+    /// The permit's fencing token, or the one it will have once granted.
     pub token: FencingToken,
     /// The session that requested the permit.
     pub session: SessionId,
@@ -133,23 +132,23 @@ pub enum PermitChange {
 }
 
 impl PermitChange {
-    /// Whether the permit is neither held nor awaited after this change.
+    /// Whether the permit is neither held nor waited for after this change.
     pub fn is_end(self) -> bool {
         !matches!(self, PermitChange::Waiting | PermitChange::Granted)
     }
 }
 
-/// Like [`crate::Changes`], for semaphores. Variants are only added at the end.
+/// Like [`crate::Changes`], for semaphores. New variants are only appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PermitChanges {
     /// The next changes.
     Next {
-        /// The changes in the order in which they happened. Empty if none happened within the wait.
+        /// The changes, in the order they happened. Empty if there were none before the wait timed out.
         events: Vec<PermitEvent>,
         /// Position after these changes.
         position: WatchPosition,
     },
-    /// The server does not have all changes since the position. The client reads the state again.
+    /// The server no longer has all the changes since the position, so the client must read the state again.
     Lost,
 }
 

@@ -1,15 +1,15 @@
-//! Beginnings of the texts by which clients classify a [`Refusal`](crate::Refusal). `spec/errors.txt` specifies them.
-//! Deployed clients match them, and some are part of the replies of ops, so they never change.
+//! Message prefixes that clients use to classify a [`Refusal`](crate::Refusal), as specified in `spec/errors.txt`. They
+//! must never change, because deployed clients match on them and some appear in op replies.
 
 /// `Invalid`: a quota is used up.
 pub const QUOTA: &str = "the quota ";
 /// `Invalid`: the limit on client connections.
 pub const CONNECTIONS: &str = "the primary has reached its limit ";
-/// `Invalid`: the limit on the watches of one connection.
+/// `Invalid`: the limit on watches per connection.
 pub const CONNECTION_WATCHES: &str = "this connection has reached its limit ";
-/// `Busy`: a limit of the replicated state.
+/// `Busy`: a limit on the replicated state.
 pub const AT_MOST: &str = "at most ";
-/// `Busy`: the limit on the watches of all connections.
+/// `Busy`: the limit on watches across all connections.
 pub const WATCHES: &str = "the primary is limited to ";
 /// `Busy`: the limit on watched prefixes.
 pub const PREFIXES: &str = "clients watch ";

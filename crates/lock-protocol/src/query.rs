@@ -1,10 +1,10 @@
-//! Queries of people and tools: locks, their holders and waiters.
+//! Queries about locks and their holders and waiters, for operators and tools.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{FencingToken, ForcedGrant, LockName, Mode, PendingRecovery, SessionId};
 
-/// Most entries in one answer. A client asks for the next page with the last entry it received.
+/// Maximum number of entries in one response. To get the next page, a client passes the last entry it received.
 pub const PAGE_MAX_ENTRIES: usize = 1000;
 
 /// A read of the replicated state. It goes through the log like any other op, so the result is never stale. New

@@ -1,6 +1,6 @@
-//! How a try learns that a lock is in use, without joining its queue (L45).
+//! How a try-acquire finds out that a lock is in use, without joining its queue (L45).
 //!
-//! The primary knows who holds a lock, but only the holder knows whether it uses the lock or has merely cached it.
+//! The primary knows who holds a lock, but only the holder knows whether it is using the lock or has merely cached it.
 //!
 //! ```text
 //! trying client              primary                        holder
@@ -10,24 +10,24 @@
 //!   true               ◀──
 //! ```
 //!
-//! A question changes nothing, and nothing about it is stored. "No" also stands for "unknown", so after it the client
-//! acquires the lock as usual.
+//! A question changes nothing and is never stored. "No" can also mean "unknown", so the client follows it with a normal
+//! acquire.
 //!
-//! A client cannot instead declare in advance that it will not cache a grant, because it decides after the use.
-//! Answering the revoke would not work either, because a second waiter triggers no new one. A parked lock is not
-//! reported as in use, because the try may have its ticket.
+//! The alternatives do not work. A client cannot declare in advance that it will not cache a grant, because it only
+//! decides after using it. Nor can it answer the revoke, because a second waiter does not trigger a new one. A parked
+//! lock is not reported as in use, because the caller may have its ticket.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{LockName, Mode, SessionId, SessionNotices};
 
-/// Most questions that wait for one connection or for its answer.
+/// Maximum number of questions that can be queued for one connection or awaiting its answer.
 pub const QUESTIONS_MAX: usize = 256;
 
 /// Asks whether the application of a session is using a lock in a mode that conflicts with this one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Question {
-    /// Differs from that of every other question on this connection.
+    /// Unique among the questions on this connection.
     pub number: u64,
     /// The holder.
     pub session: SessionId,
@@ -37,11 +37,11 @@ pub struct Question {
     pub mode: Mode,
 }
 
-/// What the primary has for the sessions of a connection.
+/// What the primary has queued for a connection's sessions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mail {
-    /// The notices of each session.
+    /// The notices, grouped by session.
     pub notices: Vec<SessionNotices>,
-    /// The client answers them with its next fetch.
+    /// Questions that the client answers in its next fetch.
     pub questions: Vec<Question>,
 }

@@ -1,4 +1,4 @@
-//! The message for a duration that is out of range.
+//! The error message for an out-of-range duration.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use wire::readable;
 pub fn out_of_range(what: &str, value: Duration, min: Duration, max: Duration) -> String {
     let [value, min, max] = [value, min, max].map(readable);
     let rule = format!("{what} must be between {min} and {max}");
-    // A value that rounds to a bound would seem to obey the rule.
+    // Omit a value that rounds to a bound, since it would appear to be in range.
     if value == min || value == max { rule } else { format!("{rule}, not {value}") }
 }
 

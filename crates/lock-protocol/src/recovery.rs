@@ -1,4 +1,4 @@
-//! Recovery of a dead client's work by a live client of the same group (L25).
+//! Recovery of a dead client's work by a live client in the same group (L25).
 //!
 //! A client that dies may leave unfinished work under its exclusive locks. A live client repairs
 //! that work from the dead client's log before another session gets the locks. The scheme is that
@@ -11,11 +11,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ClientIdentity, LockName, NameError, SessionId};
 
-/// Longest silence of a recovering session, in service time, before the server assigns the recovery
-/// to another one. If all sessions of a group have declined, the server asks them again after the
-/// same time.
+/// How long a recovering session may stay silent, in service time, before the server reassigns the recovery. If all
+/// sessions in a group have declined, the server waits this long before asking them again.
 pub const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Most [`crate::Notice::Recover`] in one answer to a keep-alive.
+/// Maximum number of [`crate::Notice::Recover`] notices in one keep-alive response.
 pub const RECOVERIES_MAX: usize = 16;
 
 /// The name of a recovery group ("volume-7"). The rules of [`LockName`] apply.
@@ -49,8 +48,8 @@ impl fmt::Display for GroupName {
 pub struct RecoveryGroup {
     /// Name of the group. The server can ask the session to recover dead sessions of this group.
     pub name: GroupName,
-    /// Whether the session's exclusive locks are retained after its death until a session of the
-    /// group has recovered it.
+    /// Whether the session's exclusive locks are retained after it dies, until another session in the group has
+    /// recovered it.
     pub required: bool,
 }
 
@@ -92,23 +91,23 @@ pub struct RecoveryReport {
     pub step: RecoveryStep,
 }
 
-/// The state of a recovery. Variants are only added at the end.
+/// The state of a recovery. New variants are only appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecoveryStep {
-    /// The recovery continues. The session must report at least every [`RECOVERY_TIMEOUT`].
+    /// The recovery is still in progress. The session must report at least every [`RECOVERY_TIMEOUT`].
     Progress,
-    /// The dead client's work is repaired and durable. The server frees the locks.
+    /// The dead client's work is repaired and durable, so the server frees the locks.
     Recovered,
-    /// The session cannot recover the dead one. The server asks the next session.
+    /// The session cannot recover the dead one, so the server asks the next session.
     Declined,
 }
 
-/// The answer to a [`RecoveryReport`]. Variants are only added at the end.
+/// The answer to a [`RecoveryReport`]. New variants are only appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RecoveryAnswer {
     /// The server has recorded the report.
     Accepted,
-    /// The session does not have the right to this recovery and must stop it.
+    /// The recovery is not assigned to this session, which must stop working on it.
     NotAssigned,
 }
 

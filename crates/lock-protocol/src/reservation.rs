@@ -1,7 +1,7 @@
-//! Reservations: locks and permits that a name holds for a term, without a process (L41 to L44).
+//! Reservations: locks and permits that a named holder keeps for a duration, without a running process (L41 to L44).
 //!
-//! The calls have no request numbers. Each of them is safe to repeat instead, because a take finds its reservation
-//! by the holder, and the other calls name an id that is never reused.
+//! These calls have no request numbers. Instead, each is safe to repeat: a take looks up its reservation by holder, and
+//! the other calls refer to an id that is never reused.
 
 use std::time::Duration;
 
@@ -10,46 +10,46 @@ use serde::{Deserialize, Serialize};
 use crate::range::out_of_range;
 use crate::{FencingToken, IDENTITY_MAX_BYTES, LockName, PermitSize, Resource, SessionId};
 
-/// Shortest term.
+/// Minimum duration of a reservation.
 pub const TERM_MIN: Duration = Duration::from_secs(1);
-/// Longest term that ends.
+/// Maximum finite duration of a reservation.
 pub const TERM_MAX: Duration = Duration::from_secs(366 * 24 * 3600);
-/// Longest promise, and so the longest time for which a promise delays an operator.
+/// Maximum guaranteed validity, which is also the longest that a guarantee can delay an operator.
 pub const PROMISE_MAX: Duration = Duration::from_secs(15 * 60);
-/// Longest name of a holder.
+/// Maximum length of a holder's name.
 pub const HOLDER_MAX_BYTES: usize = 128;
-/// Longest note.
+/// Maximum length of a note.
 pub const NOTE_MAX_BYTES: usize = 512;
-/// Begins the client name under which other listings show a reservation, as in "reserved by alice: release test".
+/// Prefix of the client name that other listings show for a reservation, as in "reserved by alice: release test".
 pub const RESERVED_BY: &str = "reserved by ";
-/// Begins the cluster's refusal of a repeated take with another weight.
+/// Prefix of the message with which the cluster rejects a repeated take that has a different weight.
 pub const OTHER_WEIGHT: &str = "this holder has reserved the weight";
 
-/// A call that enters the log. Variants are only added at the end.
+/// A reservation call, which goes through the log. New variants are only appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReservationCall {
-    /// Makes a reservation, or lengthens the one that the holder has. Answer: any but `Found` and `Recorded`.
+    /// Creates a reservation, or extends the holder's existing one. Answer: anything but `Found` or `Recorded`.
     Take(Box<Take>),
-    /// Lengthens a reservation and asks for a promise. Answer: `Reserved`, `Gone` or `LimitReached`.
+    /// Extends a reservation and requests a guaranteed validity. Answer: `Reserved`, `Gone` or `LimitReached`.
     Extend {
         /// See [`Reservation::id`].
         id: SessionId,
-        /// Least remaining time.
+        /// Minimum remaining time.
         term: Term,
     },
-    /// Ends a reservation. Answer: `Found`, with the reservation if this call has ended it.
+    /// Frees a reservation. Answer: `Found`, which includes the reservation if this call freed it.
     Free {
         /// See [`Reservation::id`].
         id: SessionId,
     },
-    /// Reads a holder's reservations of the lock and of the semaphore with this name. Answer: `Found`.
+    /// Reads a holder's reservations of the lock and the semaphore with this name. Answer: `Found`.
     Find {
         /// Name of the lock or semaphore.
         name: LockName,
         /// See [`Take::holder`].
         holder: String,
     },
-    /// Lets the later exclusive acquires of a session borrow the holder's reserved locks. Answer: `Recorded`.
+    /// Lets a session's later exclusive acquires borrow the holder's reserved locks. Answer: `Recorded`.
     Borrow {
         /// The borrower.
         session: SessionId,
@@ -61,65 +61,66 @@ pub enum ReservationCall {
 /// A request for a reservation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Take {
-    /// The locks of which the holder wants one, in the order of preference.
+    /// Candidate locks, in order of preference. The holder wants any one of them.
     pub names: Vec<LockName>,
-    /// If set, the only name is that of a semaphore.
+    /// If set, `names` holds a single name, which refers to a semaphore.
     pub permit: Option<PermitSize>,
-    /// A label. Callers with the same identity and label are one holder.
+    /// A label. Callers with the same identity and label count as the same holder.
     pub holder: String,
-    /// Text for people. It can be empty.
+    /// Human-readable note, which may be empty.
     pub note: String,
-    /// Least remaining time.
+    /// Minimum remaining time.
     pub term: Term,
     /// Whether the caller wants [`Reserved::promise_ms`].
     pub wants_promise: bool,
     /// Whether the take replaces another holder's reservation.
     pub take_over: TakeOver,
-    /// Host of the caller, for people.
+    /// The caller's host name, for display.
     pub host: String,
-    /// Process id of the caller, for people.
+    /// The caller's process id, for display.
     pub pid: u32,
-    /// The session in which the caller waits. Its grant becomes the reservation.
+    /// The session in which the caller is waiting. Its grant becomes the reservation.
     pub session: Option<SessionId>,
 }
 
-/// The time for which a reservation lasts.
+/// How long a reservation lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Term {
     /// From [`TERM_MIN`] to [`TERM_MAX`], in ms.
     Ms(u64),
-    /// Until a call ends the reservation.
+    /// Until it is explicitly ended.
     Forever,
 }
 
-/// What a take does about another holder's reservation of its lock.
+/// What a take does if another holder has reserved the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TakeOver {
-    /// It leaves the reservation alone.
+    /// Leaves that reservation alone.
     Never,
-    /// It replaces the reservation if that is neither promised nor borrowed.
+    /// Replaces that reservation, unless it is still guaranteed or is borrowed.
     AfterPromise,
-    /// It replaces the reservation if that is not borrowed.
+    /// Replaces that reservation, unless it is borrowed.
     Now,
 }
 
-/// The answer to a [`ReservationCall`]. Variants are only added at the end.
+/// The answer to a [`ReservationCall`]. New variants are only appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReservationAnswer {
     /// The holder has the reservation.
     Reserved(Box<Reserved>),
-    /// Others hold the lock or all permits. A lock in use can be a cached one, which only an acquire revokes.
+    /// Others hold the lock or all the permits. The lock may merely be cached, but only an acquire revokes it.
     InUse {
-        /// Whether each of the locks is reserved, so that only a wait can obtain it.
+        /// Whether all of the locks are reserved, so that waiting is the only way to get one.
         is_reserved: bool,
     },
-    /// The reservation has ended. To a take: another call of the holder has got and freed it during the wait.
+    /// The reservation has ended. For a take, this means that another call by the same holder obtained and freed it
+    /// during the wait.
     Gone,
-    /// A quota or a limit of the cluster has refused the take. The text names it.
+    /// The take was rejected because of a quota or a cluster limit. The message says which.
     LimitReached(String),
-    /// The reservations that the call has found.
+    /// The reservations that were found.
     Found(Vec<Reservation>),
-    /// The session is a borrower.
+    /// The session is now a borrower.
     Recorded,
 }
 
@@ -128,19 +129,19 @@ pub enum ReservationAnswer {
 pub struct Reserved {
     /// The reservation after the call.
     pub reservation: Reservation,
-    /// False if the holder had the reservation before the call.
+    /// False if the holder already had the reservation.
     pub is_new: bool,
-    /// Time from the sending of the call during which no other holder gets the lock, ms (L42). `None` if the caller
-    /// has not asked for it, if the lock is borrowed, or if a take-over waits.
+    /// How long no other holder can get the lock, in ms from when the call was sent (L42). `None` if the caller did not
+    /// ask for it, the lock is borrowed, or a take-over is pending.
     pub promise_ms: Option<u64>,
-    /// The reservation that this call has taken over.
+    /// The reservation that this call took over.
     pub replaced: Option<Reservation>,
 }
 
-/// A reservation. Its times are service time.
+/// A reservation. All times are in service time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reservation {
-    /// Number of the reservation. Other listings show it as the session of the holder.
+    /// Id of the reservation. Other listings show it as the holder's session.
     pub id: SessionId,
     /// Name of the lock or semaphore.
     pub name: LockName,
@@ -150,29 +151,30 @@ pub struct Reservation {
     pub slot: Option<u32>,
     /// See [`Take::holder`].
     pub holder: String,
-    /// Identity of the certificate that has made the reservation. Empty without TLS.
+    /// Identity in the certificate that made the reservation. Empty without TLS.
     pub identity: String,
-    /// The note of the first take.
+    /// The note from the first take.
     pub note: String,
-    /// The present fencing token. `None` while the lock is borrowed.
+    /// The current fencing token. `None` while the lock is borrowed.
     pub token: Option<FencingToken>,
     /// The session that has borrowed the lock.
     pub borrower: Option<SessionId>,
-    /// Time since the first take, ms.
+    /// Time since the first take, in ms.
     pub since_ms: u64,
-    /// Rest of the term, ms. `None` if the term has no end.
+    /// Remaining duration, in ms. `None` if the reservation never expires.
     pub left_ms: Option<u64>,
-    /// Time for which promises still delay an operator, ms.
+    /// Remaining guaranteed validity, for which an operator would have to wait, in ms.
     pub promised_ms: u64,
-    /// Whether an operator has ended the reservation. It then lasts only for its promises.
+    /// Whether an operator has ended the reservation, in which case it only lasts until its guaranteed validity runs
+    /// out.
     pub is_forced: bool,
 }
 
 impl ReservationCall {
-    /// Checks the limits of the call.
+    /// Checks that the call's arguments are within their limits.
     ///
     /// # Errors
-    /// One line that names the wrong part.
+    /// Fails with a one-line message that identifies the invalid argument.
     pub fn check(&self) -> Result<(), String> {
         match self {
             ReservationCall::Take(take) => take.check(),
@@ -184,7 +186,7 @@ impl ReservationCall {
 }
 
 impl Take {
-    /// A take without a note, a promise or a session.
+    /// Creates a take without a note, a guaranteed validity or a session.
     pub fn new(names: Vec<LockName>, holder: impl Into<String>, term: Term) -> Take {
         Take {
             names,
@@ -200,7 +202,7 @@ impl Take {
         }
     }
 
-    /// The lock or semaphore that one of the names means.
+    /// The lock or semaphore that one of the names refers to.
     pub fn resource(&self, name: &LockName) -> Resource {
         if self.permit.is_some() { Resource::Semaphore(name.clone()) } else { Resource::Lock(name.clone()) }
     }
@@ -208,7 +210,7 @@ impl Take {
     /// See [`ReservationCall::check`].
     ///
     /// # Errors
-    /// One line that names the wrong part.
+    /// Fails with a one-line message that identifies the invalid field.
     pub fn check(&self) -> Result<(), String> {
         check_holder(&self.holder)?;
         check_size("the note", &self.note, NOTE_MAX_BYTES)?;
@@ -221,16 +223,16 @@ impl Take {
 }
 
 impl Term {
-    /// A term that ends.
+    /// Creates a finite duration.
     ///
     /// # Errors
-    /// One line with the allowed range.
+    /// Fails with a one-line message that gives the allowed range.
     pub fn new(time: Duration) -> Result<Term, String> {
         let term = Term::Ms(u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX));
         term.check().map(|()| term)
     }
 
-    /// The length, or [`Duration::MAX`] for a term without an end.
+    /// The duration, or [`Duration::MAX`] if it is unlimited.
     pub fn duration(self) -> Duration {
         if let Term::Ms(ms) = self { Duration::from_millis(ms) } else { Duration::MAX }
     }
@@ -243,10 +245,10 @@ impl Term {
     }
 }
 
-/// Refuses a holder that an unset variable or a stray line end would produce.
+/// Rejects the kind of holder name that an unset variable or a stray newline would produce.
 ///
 /// # Errors
-/// One line with the cause.
+/// Fails with a one-line message that gives the cause.
 pub fn check_holder(holder: &str) -> Result<(), String> {
     check_size("the holder", holder, HOLDER_MAX_BYTES)?;
     match holder.chars().find(|character| character.is_control()) {

@@ -1,10 +1,9 @@
 //! Sessions and their leases.
 //!
-//! The server counts a lease in service time, which only ticks in the replicated log advance and
-//! which never runs faster than real time. The client counts a lease from the time at which it sent
-//! the request that renewed it (L2), and treats it as over a margin early (L9). So the client's
-//! deadline lies before the server's, if the client's clock loses less than the margin during one
-//! lease.
+//! The server measures a lease in service time, which is advanced only by ticks in the replicated log and never runs
+//! faster than real time. The client measures it from when it sent the request that renewed it (L2), and treats it as
+//! expired one safety margin early (L9). The client's deadline therefore comes before the server's, as long as the
+//! client's clock loses less than the margin during one lease.
 
 use std::time::Duration;
 
@@ -25,8 +24,8 @@ pub fn lease_margin(lease: Duration) -> Duration {
     (lease / 10).max(Duration::from_millis(50))
 }
 
-/// Time between two ticks of the primary while `lease` is the shortest lease. A twentieth of the
-/// lease, at least 50 ms and at most 1 s.
+/// The primary's tick interval when `lease` is the shortest lease: a twentieth of the lease, clamped to between 50 ms
+/// and 1 s.
 pub fn tick_interval(lease: Duration) -> Duration {
     (lease / 20).clamp(Duration::from_millis(50), Duration::from_secs(1))
 }
@@ -42,13 +41,12 @@ pub struct ClientIdentity {
     pub pid: u32,
 }
 
-/// Opens a session. An open with the nonce of a live session returns that session and does not
-/// renew its lease (L3).
+/// Opens a session. If the nonce belongs to a live session, returns that session without renewing its lease (L3).
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Open {
-    /// Random number that identifies the session that the client wants.
+    /// Random number that identifies the requested session.
     pub nonce: u128,
-    /// Wanted lease in ms. The server raises it to [`LEASE_MIN`] or cuts it to [`LEASE_MAX`].
+    /// Requested lease in ms. The server clamps it to between [`LEASE_MIN`] and [`LEASE_MAX`].
     pub lease_ms: u64,
     /// Identity of the client.
     pub identity: ClientIdentity,
@@ -64,19 +62,19 @@ impl std::fmt::Debug for Open {
     }
 }
 
-/// Options of a session. They cannot change after the session is open.
+/// Session options, which cannot change once the session is open.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionOptions {
-    /// Lock delay in ms of service time, at most [`LOCK_DELAY_MAX`]: how long the session's
-    /// exclusive locks are retained after it expires or is abandoned. During the delay, late writes
-    /// of the dead client can still arrive at a resource that does not check fencing tokens
-    /// (Burrows, OSDI 2006, section 2.4). A release or an orderly close has no delay.
+    /// Lock delay in ms of service time, at most [`LOCK_DELAY_MAX`]: how long the session's exclusive locks are
+    /// retained after it expires or is abandoned. This gives the dead client's late writes time to reach a resource
+    /// that does not check fencing tokens (Burrows, OSDI 2006, section 2.4). There is no delay after a release or an
+    /// orderly close.
     pub lock_delay_ms: u64,
     /// Recovery group of the session.
     pub recovery: Option<RecoveryGroup>,
 }
 
-/// An [`Open`] with options. If the client repeats it, the options of the first transmission count.
+/// An [`Open`] with options. If the client resends it, the options from the first transmission apply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OpenWith {
     /// The session to open.
@@ -85,11 +83,11 @@ pub struct OpenWith {
     pub options: SessionOptions,
 }
 
-/// How a client ends its session. Variants are only added at the end.
+/// How a client ends its session. New variants are only appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionEnd {
-    /// The client flushed everything that its locks protect before its lease ended. The locks
-    /// become free at once.
+    /// The client flushed everything that its locks protect before its lease expired, so the locks are freed
+    /// immediately.
     Flushed,
     /// The session ends as if it had expired. Lock delay and recovery apply.
     Abandoned,
@@ -104,26 +102,25 @@ pub struct Opened {
     pub lease_ms: u64,
 }
 
-/// Renews a session's lease. A keep-alive has no request number, so the server also executes a
-/// repeated one.
+/// Renews a session's lease. A keep-alive has no request number, so the server executes duplicates too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeepAlive {
     /// Session to renew.
     pub session: SessionId,
-    /// Number of the transmission, greater each time. The client remembers when it sent each one.
+    /// Sequence number, which increases with each transmission. The client remembers when it sent each one.
     pub stamp: u64,
     /// As in [`crate::Submission`].
     pub floor: RequestNumber,
 }
 
-/// A renewed lease. On the server, it ends at least one lease duration after the client sent the
-/// keep-alive with this stamp.
+/// A renewed lease. On the server, it expires no sooner than one lease duration after the client sent the keep-alive
+/// with this stamp.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Renewed {
     /// Stamp of the keep-alive that this answers.
     pub stamp: u64,
-    /// Notices that the session has not acted on, at most [`crate::NOTICES_MAX`]. A revoke should
-    /// arrive as a notice first. If it arrives only here, the client attaches the session again (L16).
+    /// Notices that the session has not acted on yet, at most [`crate::NOTICES_MAX`]. A revoke should arrive as a
+    /// separate notice first, so if it only arrives here, the client reattaches the session (L16).
     pub notices: Vec<Notice>,
     /// Whether there are more notices than fit.
     pub more: bool,

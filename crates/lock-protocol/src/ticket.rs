@@ -1,4 +1,4 @@
-//! The text with which a process claims a parked lock.
+//! Tickets: the strings with which processes claim parked locks.
 //!
 //! ```text
 //!   "plt1_" base64url( cluster (16, little endian) │ secret (16) │ name │ start of their SHA-256 (4) )
@@ -14,7 +14,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use crate::LockName;
 
-/// Names the format, and keeps a command line from reading a ticket as a flag.
+/// Identifies the format, and keeps a ticket from being parsed as a command-line flag.
 const PREFIX: &str = "plt1_";
 const CHECKSUM_BYTES: usize = 4;
 
@@ -29,7 +29,7 @@ pub struct Ticket {
     secret: TicketSecret,
 }
 
-/// Random bytes that the sender draws for one transfer. `Debug` hides them.
+/// Random bytes that the sender generates for one transfer. `Debug` hides them.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TicketSecret(pub [u8; 16]);
 
@@ -57,7 +57,7 @@ pub enum TicketError {
 }
 
 impl Ticket {
-    /// The ticket for a transfer with this secret.
+    /// Creates the ticket for a transfer with this secret.
     pub fn new(cluster: u128, name: LockName, secret: TicketSecret) -> Self {
         Ticket { cluster, name, secret }
     }
@@ -85,8 +85,8 @@ impl Ticket {
         if self.cluster == client { Ok(()) } else { Err(TicketError::OtherCluster { ticket: self.cluster, client }) }
     }
 
-    /// Whether a restore can have replaced the ticket's cluster by this one. The lower half of an id is a hash of the
-    /// cluster's name.
+    /// Whether the client's cluster could have replaced the ticket's cluster through a restore. The lower half of a
+    /// cluster id is a hash of the cluster's name.
     #[doc(hidden)]
     pub fn may_precede(&self, client: u128) -> bool {
         self.cluster != client && self.cluster as u64 == client as u64
@@ -111,7 +111,7 @@ impl fmt::Display for Ticket {
     }
 }
 
-/// Ignores spaces, tabs and line ends around the ticket.
+/// Ignores spaces, tabs and newlines around the ticket.
 impl FromStr for Ticket {
     type Err = TicketError;
 

@@ -1,7 +1,7 @@
 //! How a holder passes its lock to another process (L40).
 //!
-//! A transfer is a release with a secret, and a claim is an acquire with the same secret. So both have
-//! request numbers, and a client repeats and cancels them like other requests.
+//! A transfer is a release with a secret, and a claim is an acquire with the same secret. Both therefore have request
+//! numbers, and a client repeats and cancels them like any other request.
 
 use std::time::Duration;
 
@@ -12,23 +12,23 @@ use crate::{ClientIdentity, FencingToken, LockName, SessionId, TicketSecret};
 /// Maximum time for which a transfer can park a lock.
 pub const TRANSFER_MAX: Duration = Duration::from_secs(3600);
 
-/// Turns a request into a transfer or a claim. Variants are only added at the end.
+/// Turns a request into a transfer or a claim. New variants are only appended.
 ///
-/// After the outcomes `Denied` and `LimitReached`, the request has had no effect.
+/// If the outcome is `Denied` or `LimitReached`, the request had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum TicketUse {
-    /// The `Release` of an exclusive grant parks the lock instead of freeing it. The outcome is `Released`,
-    /// or `NotHeld` if the grant has ended or was taken by force.
+    /// Makes the `Release` of an exclusive grant park the lock instead of freeing it. The outcome is `Released`, or
+    /// `NotHeld` if the grant has ended or was forcibly released.
     Transfer {
         /// A new random secret.
         secret: TicketSecret,
-        /// Time for the claim in ms, from 1 to [`TRANSFER_MAX`].
+        /// Time allowed for the claim, in ms, from 1 to [`TRANSFER_MAX`].
         within_ms: u64,
     },
-    /// An exclusive `Acquire` takes the parked lock ahead of the queue, and ends the session's own wait for
-    /// it. The outcome is `Granted`, or `NotHeld` if the lock is not parked with this secret. It is
-    /// `AlreadyHeld` if the session must first confirm a forced release of this lock.
+    /// Makes an exclusive `Acquire` take the parked lock ahead of the queue, and cancels the session's own wait for it.
+    /// The outcome is `Granted`, or `NotHeld` if the lock is not parked with this secret, or `AlreadyHeld` if the
+    /// session must first confirm a forced release of this lock.
     Claim {
         /// The secret of the transfer.
         secret: TicketSecret,
@@ -54,7 +54,7 @@ pub struct ParkedLock {
 }
 
 impl ParkedLock {
-    /// A lock whose parked grant has this token. The parking session has the same number.
+    /// Creates a parked lock whose grant has this token. The parking session's id is the same number.
     pub fn new(name: LockName, token: FencingToken, sender: ClientIdentity, since_ms: u64, left_ms: u64) -> Self {
         ParkedLock { name, session: SessionId(token.0), token, sender, since_ms, left_ms }
     }

@@ -1,13 +1,13 @@
-//! What each client identity uses of a shared cluster (L37), and the end of a session by force (L38).
+//! Each client identity's usage of a shared cluster (L37), and forcibly ending a session (L38).
 //!
-//! A *team* is the clients of one identity. In the code, *teams* also names the features of
-//! level 6: quotas, outcomes of runs and the history.
+//! A *team* is the set of clients that share one identity. The code also uses *teams* as the name for the features of
+//! level 6: quotas, run outcomes and the history.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{SessionEntry, SessionId};
 
-/// Longest client identity, bytes.
+/// Maximum length of a client identity, in bytes.
 pub const IDENTITY_MAX_BYTES: usize = 255;
 
 /// One page of a list, with at most [`crate::PAGE_MAX_ENTRIES`] entries.

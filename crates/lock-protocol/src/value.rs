@@ -1,4 +1,4 @@
-//! Values: texts that holders publish with their locks.
+//! Values: strings that holders publish with their locks.
 
 use std::fmt;
 use std::sync::Arc;
@@ -72,23 +72,23 @@ pub struct Publish {
     pub name: LockName,
     /// Fencing token of the grant.
     pub token: FencingToken,
-    /// Number of the value. The client gives each later value of the grant a greater number, so a
-    /// repeated or late request never replaces a later value.
+    /// Sequence number of the value. The client increases it with each new value for the grant, so a repeated or late
+    /// request never overwrites a newer value.
     pub number: u64,
     /// The value.
     pub value: LockValue,
 }
 
-/// The answer to a [`Publish`]. Variants are only added at the end.
+/// The answer to a [`Publish`]. New variants are only appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Published {
     /// The lock has this value, or a later one.
     Done,
-    /// The session does not have this grant.
+    /// The session does not hold this grant.
     NotHeld,
-    /// The limit on lock entries is reached. The lock keeps the value that it had.
+    /// The limit on lock entries has been reached. The lock keeps its previous value.
     LimitReached {
-        /// The limit, for people.
+        /// Human-readable description of the limit.
         limit: String,
     },
 }

@@ -7,16 +7,15 @@
 //!   submit(old acquires)     ──▶  only those that the list lacks
 //! ```
 //!
-//! An idle session keeps its version, so neither side looks at its waiters.
+//! An idle session's version does not change, so neither side has to look at its waiters.
 //!
-//! The *version of the waits* is a number that changes when a session's queued acquires or the
-//! access rules change.
+//! The *waits version* is a number that changes whenever a session's queued acquires or the access rules change.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{KeepAlive, RenewedSessions, RequestNumber};
 
-/// The request of `renew_waits`.
+/// The argument of `renew_waits`.
 pub type RenewWaits = Vec<KeepAlive>;
 
 /// The answer to [`RenewWaits`].
@@ -29,8 +28,8 @@ pub struct RenewedWaits {
     pub versions: Vec<Option<WaitsVersion>>,
 }
 
-/// Changes whenever the [`SessionWaits`] of a session change. Versions have no order, and only those
-/// of one connection can be compared.
+/// Changes whenever a session's [`SessionWaits`] change. Versions are unordered, and only comparable within one
+/// connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WaitsVersion(pub u64);
 
@@ -39,9 +38,9 @@ pub struct WaitsVersion(pub u64);
 pub struct SessionWaits {
     /// The version before the member began to read the list.
     pub version: WaitsVersion,
-    /// The list says nothing about requests from this number on.
+    /// The list only covers request numbers below this one.
     pub below: RequestNumber,
-    /// Numbers of the acquires that wait and that the access rules allow, in ascending order.
+    /// Request numbers of the queued acquires that the access rules allow, in ascending order.
     pub waiting: Vec<RequestNumber>,
 }
 

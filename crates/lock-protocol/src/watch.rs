@@ -1,15 +1,13 @@
 //! Watches: a client reads the state of locks, and then fetches their changes.
 //!
-//! A client first reads the state page by page ([`ReadLocks`]). The first page has a
-//! [`WatchPosition`]. From this position on, the client fetches the changes ([`FetchChanges`]).
-//! Each change has the number of its op. The server keeps only the latest changes. If it has dropped
-//! the client's next change, it answers [`Changes::Lost`], and the client reads the state again. This
-//! happens to a slow client, and after a change of the primary. So a client always knows when it has
-//! missed a change, and the server needs no more memory for a slow client.
+//! A client first reads the state page by page ([`ReadLocks`]). The first page includes a [`WatchPosition`], from which
+//! the client then fetches the changes ([`FetchChanges`]), each tagged with its op number. The server keeps only the
+//! most recent changes. If it has dropped the client's next change, because the client is slow or the primary has
+//! changed, it answers [`Changes::Lost`] and the client reads the state again. This way a client always knows when it
+//! has missed a change, and a slow client costs the server no extra memory.
 //!
-//! [`WatchedLock::apply`] applies a change to the state of a lock. Each page shows the state after
-//! an op of its own, so it can already contain some of the changes. The client must skip a change
-//! whose op is not later than that of the page.
+//! [`WatchedLock::apply`] applies a change to the state of a lock. Each page reflects the state after its own op, so it
+//! may already include some of the changes. The client must skip any change whose op is not later than the page's.
 
 use serde::{Deserialize, Serialize};
 
@@ -92,18 +90,17 @@ pub enum LockChange {
     },
 }
 
-/// Reads locks with their values, in the order of their names.
+/// Reads locks with their values, sorted by name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadLocks {
-    /// Common beginning of the names.
+    /// Prefix that the names must start with.
     pub prefix: String,
     /// Last name of the previous page.
     pub after: Option<LockName>,
-    /// Most entries in the answer, capped at [`PAGE_MAX_ENTRIES`].
+    /// Maximum number of entries to return, capped at [`PAGE_MAX_ENTRIES`].
     pub limit: u32,
-    /// Whether the client goes on to watch the prefix. Then the answer has a position, and the
-    /// server keeps the changes that follow. A client that reads several pages uses the position of
-    /// the first one.
+    /// Whether the client will go on to watch the prefix. If so, the response includes a position, and the server keeps
+    /// the changes that follow. A client that reads several pages uses the first page's position.
     pub watch: bool,
 }
 
@@ -116,23 +113,23 @@ pub struct LocksPage {
     pub locks: Vec<WatchedLock>,
     /// Whether another page follows.
     pub more: bool,
-    /// Position in the changes after `op`, if the client asked for it.
+    /// Position in the change stream after `op`, if the client requested it.
     pub position: Option<WatchPosition>,
 }
 
-/// A position in the changes that a primary keeps.
+/// A position in a primary's change stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchPosition {
-    /// Identifies the watch of the prefix at one primary.
+    /// Identifies the watch on this prefix at one primary.
     pub watch: u64,
     /// Number of the next change at that primary.
     pub next: u64,
 }
 
-/// Fetches the changes of locks with this prefix.
+/// Fetches changes to the locks with this prefix.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FetchChanges {
-    /// Common beginning of the names, as in the [`ReadLocks`] that began the watch.
+    /// The prefix from the [`ReadLocks`] that started the watch.
     pub prefix: String,
     /// Position from the previous answer.
     pub position: WatchPosition,
@@ -140,23 +137,23 @@ pub struct FetchChanges {
     pub wait_ms: u32,
 }
 
-/// Longest time for which the server waits for a change before it answers without one, in ms. It may answer after half
-/// of that.
+/// Maximum time that the server waits for a change before returning an empty response, in ms. It may respond after half
+/// that time.
 pub const WATCH_WAIT_MAX_MS: u32 = 10_000;
-/// Most unanswered fetches of changes on one connection. They do not count for its limit on other calls.
+/// Maximum number of outstanding change fetches per connection. They do not count towards its limit on other calls.
 pub const FETCHES_MAX: usize = 16_384;
 
-/// The answer to a [`FetchChanges`]. Variants are only added at the end.
+/// The answer to a [`FetchChanges`]. New variants are only appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Changes {
     /// The next changes.
     Next {
-        /// The changes in the order in which they happened. Empty if none happened within the wait.
+        /// The changes, in the order they happened. Empty if there were none before the wait timed out.
         events: Vec<LockEvent>,
         /// Position after these changes.
         position: WatchPosition,
     },
-    /// The server does not have all changes since the position. The client reads the state again.
+    /// The server no longer has all the changes since the position, so the client must read the state again.
     Lost,
 }
 

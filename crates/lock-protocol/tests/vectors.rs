@@ -1,5 +1,5 @@
-//! Byte-exact frames for clients in other languages. docs/internals/client-protocol.md specifies them, and the
-//! tests of the Go library read them.
+//! Byte-exact frames for clients in other languages. They are specified in docs/internals/client-protocol.md, and the
+//! Go library's tests read them.
 //!
 //! After adding a vector, run this test with `PLUMERIA_WRITE_VECTORS=1`. Existing vectors never change.
 
@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use tarpc::{ClientMessage, Response, ServerError};
 
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../spec/vectors.txt");
-/// Calls that the libraries for Go and Java do not make.
+/// Calls that the Go and Java libraries do not make.
 const OPERATOR_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../spec/operator-vectors.txt");
 const TRANSFER_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../spec/transfer-vectors.txt");
 const RESERVATION_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../spec/reservation-vectors.txt");
@@ -39,7 +39,7 @@ impl Vectors {
     }
 
     fn call<C: Debug + Serialize + DeserializeOwned>(&mut self, name: &str, message: C) {
-        // tarpc sends the time until the deadline. Only for a deadline that has passed is it exact: 0 s, 0 ns.
+        // tarpc sends the time left until the deadline, which is only exact (0 s, 0 ns) once the deadline has passed.
         let mut context = tarpc::context::current();
         context.deadline = Instant::now();
         context.trace_context = tarpc::trace::Context::default();
@@ -552,7 +552,7 @@ fn check(file: &str, parts: &[fn(&mut Vectors)]) {
     if env::var_os("PLUMERIA_WRITE_VECTORS").is_some() {
         fs::write(file, &vectors.0).expect("the vectors are written");
     }
-    // Comments may differ, because they show the names of fields.
+    // Comments may differ, because they contain field names.
     let frames = |text: &str| text.lines().filter(|line| !line.starts_with('#')).map(str::to_owned).collect::<Vec<_>>();
     assert_eq!(frames(&fs::read_to_string(file).expect("the file of vectors exists")), frames(&vectors.0));
 }

@@ -1,32 +1,32 @@
-//! What a member or client says if it meets the bytes of a load balancer that has a wrong configuration.
+//! Messages that a member or client shows when it runs into a misconfigured load balancer.
 
-/// Error for a header of the PROXY protocol. A client treats errors with the word "TLS" as permanent, so a remedy has
-/// that word only if its error is one of TLS.
+/// Error for a PROXY protocol header. Clients treat errors that contain "TLS" as permanent, so a hint only contains
+/// that word if it belongs to a TLS error.
 pub const NO_PROXY: &str =
     "the connection began with a PROXY protocol header; disable the PROXY protocol on the load balancer";
-/// Remedy for a handshake that such a header may have broken.
+/// Hint for a handshake that such a header may have broken.
 pub(crate) const MAYBE_PROXY: &str = "if you use a load balancer, disable the PROXY protocol on it";
-/// Remedy for an answer in another protocol.
+/// Hint for a response in another protocol.
 pub const NO_HTTP: &str = "connect to a member's port (usually 7101, not the metrics port 7111), \
     or have your load balancer forward TCP, not HTTP, to port 7121 (forward-listen)";
-/// Remedy for a handshake that may have been made with a load balancer.
+/// Hint for a handshake that a load balancer may have terminated.
 pub const NO_TERMINATION: &str = "if you use a load balancer, it must not terminate TLS";
-/// Remedy for a member's certificate that the client does not trust.
+/// Hint for a member certificate that the client does not trust.
 pub(crate) const OTHER_CA: &str =
     "check that the client has this cluster's CA, and that load balancers do not terminate TLS";
-/// Remedy for a connection that ends without an answer.
+/// Hint for a connection that closes without a response.
 pub const PASS_THROUGH: &str = "if you use a load balancer, it must pass TCP through unchanged";
-/// Likely cause of a connection that is closed before any answer. A client cannot tell it from other causes.
+/// Likely cause when a connection is closed before any response. A client cannot distinguish it from other causes.
 pub(crate) const NO_ROOM: &str = "a load balancer may be full or have no healthy member";
-/// Remedy for a client whose only address names a primary that it cannot reach.
+/// Hint for a client whose only endpoint redirects it to a primary that it cannot reach.
 pub const NO_OWN_PORT: &str =
     "check that the primary is running, or point your load balancer or tunnel at port 7121 (forward-listen)";
 
-/// Starts of the versions 1 and 2.
+/// Header prefixes of PROXY protocol versions 1 and 2.
 const PROXY_STARTS: [&str; 2] = ["PROXY ", "\r\n\r\n\0\r\n"];
 const HTTP_STARTS: [&str; 6] = ["GET ", "HEAD ", "POST ", "OPTIONS ", "CONNECT ", "PRI * "];
 
-/// Whether a failed search with these answers, one for each address, needs [`NO_OWN_PORT`].
+/// Whether a failed search with these answers, one per address, should show [`NO_OWN_PORT`].
 pub fn may_be_own_port<'a>(answers: impl ExactSizeIterator<Item = &'a str>) -> bool {
     answers.len() <= 2 && answers.filter(|answer| answer.starts_with("not the primary (ask ")).count() == 1
 }

@@ -1,7 +1,8 @@
-//! How a client reaches its cluster, from its arguments and the variables.
+//! A client's connection settings, taken from its arguments and environment variables.
 //!
-//! Each setting comes from the first source that has it: single arguments, then single variables, then the credentials
-//! in their variable. Credentials among the arguments replace all variables. A caller can then add further sources.
+//! Each setting comes from the first source that provides it: individual arguments, then individual variables, then the
+//! credentials variable. Credentials passed as an argument override all variables. A caller can add further sources
+//! afterwards.
 
 use std::path::PathBuf;
 
@@ -11,29 +12,29 @@ use crate::tls::{Pem, TlsSource};
 
 /// Where `lock-server dev` listens.
 const DEV_CLUSTER: &str = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
-/// Default name of a cluster.
+/// Default cluster name.
 const CLUSTER: &str = "plumeria";
 
-/// The settings so far. `None` leaves a setting to the next source.
+/// The settings collected so far. `None` leaves a setting to the next source.
 #[derive(Debug, Default)]
 pub struct ClientSettings {
     /// Addresses of the cluster.
     pub endpoints: Option<Endpoints>,
-    /// Certificate of the client.
+    /// The client's certificate.
     pub certificate: Option<Pem>,
     /// Its private key.
     pub key: Option<Pem>,
-    /// Certificates of the accepted authorities.
+    /// Certificates of the trusted authorities.
     pub authority: Option<Pem>,
     /// Name of the cluster in the members' certificates.
     pub cluster: Option<String>,
 }
 
 impl ClientSettings {
-    /// Completes the arguments with the line among them, or else with the variables.
+    /// Fills in missing settings from the credentials line if one is given, and otherwise from the environment.
     ///
     /// # Errors
-    /// One line names the wrong argument or variable.
+    /// Fails with a one-line message that identifies the invalid argument or variable.
     pub fn complete(self, line: Option<&str>) -> Result<Self, String> {
         if let Some(line) = line {
             return self.or_line(line, credentials::ARGUMENT);
@@ -43,10 +44,10 @@ impl ClientSettings {
         settings.or_line(&line.to_string_lossy(), credentials::VARIABLE)
     }
 
-    /// Like [`ClientSettings::complete`], without any line.
+    /// Like [`ClientSettings::complete`], but without using any credentials line.
     ///
     /// # Errors
-    /// One line names the wrong variable.
+    /// Fails with a one-line message that identifies the invalid variable.
     pub fn or_single_variables(self) -> Result<Self, String> {
         let file = |given, name| or_variable(given, name, |value| input::path(value).map(Pem::File));
         Ok(ClientSettings {
@@ -58,7 +59,7 @@ impl ClientSettings {
         })
     }
 
-    /// The line's key never goes with another certificate, nor its certificate with another key.
+    /// Never pairs the line's key with another certificate, or its certificate with another key.
     fn or_line(mut self, line: &str, source: &str) -> Result<Self, String> {
         let Credentials { endpoints, cluster, authority, certificate, key } = Credentials::parse_from(line, source)?;
         if self.endpoints.is_none() {
@@ -74,12 +75,12 @@ impl ClientSettings {
         Ok(self)
     }
 
-    /// The endpoints, or else those of `lock-server dev`.
+    /// The endpoints, defaulting to those of `lock-server dev`.
     pub fn endpoints(&self) -> Endpoints {
         self.endpoints.clone().unwrap_or_else(|| DEV_CLUSTER.parse().expect("these are addresses"))
     }
 
-    /// The paths among the certificate, the key and the authority, with the names of their variables.
+    /// Whichever of the certificate, key and authority are file paths, each with the name of its variable.
     pub fn files(&mut self) -> impl Iterator<Item = (&mut PathBuf, &'static str)> {
         let all = [&mut self.certificate, &mut self.key, &mut self.authority];
         all.into_iter().zip(["LOCK_TLS_CERT", "LOCK_TLS_KEY", "LOCK_TLS_CA"]).filter_map(|(pem, name)| match pem {
@@ -88,10 +89,10 @@ impl ClientSettings {
         })
     }
 
-    /// Returns `None` if the client uses no TLS.
+    /// Returns `None` if the client does not use TLS.
     ///
     /// # Errors
-    /// A part is missing. The error is the one of `names` for the certificate, the key or the authority.
+    /// Fails if the certificate, the key or the authority is missing, with the corresponding entry of `names`.
     pub fn tls<T>(self, names: [T; 3]) -> Result<Option<TlsSource>, T> {
         let [no_certificate, no_key, no_authority] = names;
         match (self.certificate, self.key, self.authority) {

@@ -11,13 +11,13 @@ use tokio_util::codec::{Framed, FramedRead, LengthDelimitedCodec};
 
 use crate::Connection;
 
-/// Largest frame that a service sends or accepts, in bytes. tarpc ends the connection at a larger
-/// one, so services split their answers into pages well below it.
+/// Largest frame that a service sends or accepts, in bytes. tarpc closes the connection on a larger one, so services
+/// split their responses into pages well below this size.
 pub const MAX_FRAME_BYTES: usize = 4 << 20;
-/// First capacity of a connection's two buffers, in bytes. They grow for a larger frame. It is small,
-/// because a primary has thousands of connections.
+/// Initial capacity of a connection's two buffers, in bytes. They grow for larger frames, but start small because a
+/// primary has thousands of connections.
 const BUFFER_BYTES: usize = 2 << 10;
-/// First capacity for an encoded message, in bytes. A request for one lock fits into it.
+/// Initial capacity for an encoded message, in bytes. It is enough for a single-lock request.
 const MESSAGE_BYTES: usize = 256;
 
 /// [`postcard`] as a codec for tokio-serde.
@@ -48,8 +48,7 @@ impl<In: for<'a> Deserialize<'a>, Out> tokio_serde::Deserializer<In> for Postcar
     }
 }
 
-/// Returns the connection's error inside an error of its [`Transport`]. tarpc wraps it in errors
-/// that have no kind.
+/// Extracts the connection's error from a [`Transport`] error, where tarpc wraps it in errors that have no kind.
 pub fn innermost(error: &io::Error) -> &io::Error {
     let mut inner = error;
     while let Some(cause) = inner.get_ref().and_then(|cause| cause.downcast_ref::<io::Error>()) {
@@ -61,7 +60,7 @@ pub fn innermost(error: &io::Error) -> &io::Error {
 /// A stream of `In` and a sink of `Out`.
 pub type Transport<In, Out> = tarpc::serde_transport::Transport<Connection, In, Out, Postcard<In, Out>>;
 
-/// Returns the connection as a tarpc transport. The hello must be finished.
+/// Wraps the connection in a tarpc transport. The hello exchange must be complete.
 pub fn transport<In, Out>(connection: Connection) -> Transport<In, Out>
 where
     In: for<'a> Deserialize<'a>,
@@ -70,25 +69,25 @@ where
     transport_after(connection, &[])
 }
 
-/// Like [`transport`], for a connection whose first bytes after the hello were already read.
-/// `read` must not contain a complete frame.
+/// Like [`transport`], for a connection from which some bytes after the hello have already been read. `read` must not
+/// contain a complete frame.
 pub fn transport_after<In, Out>(connection: Connection, read: &[u8]) -> Transport<In, Out>
 where
     In: for<'a> Deserialize<'a>,
     Out: Serialize,
 {
-    // A used-up read buffer is replaced by one with its first capacity. `Framed::from_parts` can
-    // leave that at zero, and then each frame takes three reads.
+    // An exhausted read buffer is replaced with one of its initial capacity. `Framed::from_parts` can leave that at
+    // zero, which makes every frame take three reads.
     let mut framed = Framed::with_capacity(connection, framing(), BUFFER_BYTES);
     framed.read_buffer_mut().extend_from_slice(read);
     tarpc::serde_transport::new(framed, Postcard::default())
 }
 
-/// Appends a frame with this message. [`messages`] reads such frames. This allocates nothing if
-/// `frames` has room. Do not `split` that buffer, because `BytesMut` would then append byte by byte.
+/// Appends this message as a frame, which [`messages`] can read. Does not allocate if `frames` has room. Do not `split`
+/// that buffer, because `BytesMut` would then append byte by byte.
 ///
 /// # Errors
-/// The message is too large for a frame. Nothing is appended.
+/// Fails without appending anything if the message is too large for a frame.
 pub fn add_frame(frames: &mut BytesMut, message: &impl Serialize) -> io::Result<()> {
     let start = frames.len();
     frames.put_u32(0);
@@ -107,14 +106,14 @@ pub fn add_frame(frames: &mut BytesMut, message: &impl Serialize) -> io::Result<
     result
 }
 
-/// Reads a message from each frame until the connection ends.
+/// Reads one message per frame until the connection closes.
 pub fn messages<Message: for<'a> Deserialize<'a>>(
     connection: Connection,
 ) -> impl Stream<Item = io::Result<Message>> + Unpin {
     FramedRead::new(connection, framing()).map(|frame| decode(&frame?))
 }
 
-/// The error has the kind `InvalidData`, like that of a frame that is too large.
+/// Fails with `InvalidData`, the same error kind as for an oversized frame.
 fn decode<Message: for<'a> Deserialize<'a>>(frame: &[u8]) -> io::Result<Message> {
     postcard::from_bytes(frame).map_err(|_| {
         io::Error::new(io::ErrorKind::InvalidData, format!("cannot decode a message of {} bytes", frame.len()))

@@ -23,13 +23,13 @@ use crate::read_share::{ReadShare, SharedReader};
 use crate::tls::{Tls, is_valid_for, list, names, uris};
 use crate::{HELLO_TIMEOUT, HandshakeQueue, Hello, HelloError, Welcome, balancer, handshake};
 
-/// Idle time before the first probe, and time between two probes. A dead host must free its socket,
-/// because the number of sockets is limited.
+/// Idle time before the first keepalive probe, and the interval between probes. Sockets are limited, so a dead host
+/// must not keep one forever.
 const KEEPALIVE: Duration = Duration::from_secs(10);
-/// Unanswered probes after which the host counts as dead.
+/// Number of unanswered probes after which the host is considered dead.
 const KEEPALIVE_PROBES: u32 = 3;
-/// Time after which a host counts as dead if it does not acknowledge data. The kernel sends no
-/// probes then, and would retransmit for a quarter of an hour.
+/// How long a host may leave data unacknowledged before it is considered dead. The kernel sends no probes in that
+/// state, and would otherwise retransmit for a quarter of an hour.
 #[cfg(target_os = "linux")]
 const UNACKNOWLEDGED_MAX: Duration = KEEPALIVE.saturating_mul(1 + KEEPALIVE_PROBES);
 
@@ -37,22 +37,22 @@ const UNACKNOWLEDGED_MAX: Duration = KEEPALIVE.saturating_mul(1 + KEEPALIVE_PROB
 #[derive(Debug)]
 pub struct Connection {
     stream: Stream,
-    /// Certificate that the other side showed. `None` without TLS.
+    /// The peer's certificate. `None` without TLS.
     certificate: Option<CertificateDer<'static>>,
     stall_limit: Option<StallLimit>,
     reader: Option<SharedReader>,
-    /// What the welcome says. The revision is 0 on the listening side.
+    /// What the welcome offered. The revision is 0 on the listening side.
     offer: Offer,
     is_forwarded: bool,
     /// Whether another process forwards the connection.
     pub(crate) has_mark: bool,
 }
 
-/// Limits the time in which the other side reads nothing of what is written.
+/// Limits how long the peer may go without reading what we write.
 #[derive(Debug)]
 struct StallLimit {
     limit: Duration,
-    /// Runs while the other side does not read.
+    /// Runs while the peer is not reading.
     timer: Option<Pin<Box<Sleep>>>,
 }
 
@@ -80,7 +80,7 @@ impl Socket {
         Ok(Socket::Tcp(stream))
     }
 
-    /// Whether the other side has closed the connection, and all its bytes are read.
+    /// Whether the peer has closed the connection and all of its bytes have been read.
     pub(crate) fn has_ended(&self) -> bool {
         match socket2::SockRef::from(self).peek(&mut [MaybeUninit::uninit()]) {
             Ok(bytes) => bytes == 0,
@@ -117,7 +117,7 @@ impl Connection {
         }
     }
 
-    /// Whether the caller has come through a forwarding port; see [`crate::forwarding`].
+    /// Whether the caller came in through a forwarding port; see [`crate::forwarding`].
     pub fn is_forwarded(&self) -> bool {
         self.is_forwarded
     }
@@ -135,12 +135,12 @@ impl Connection {
         self.offer = offer;
     }
 
-    /// Returns the [`REVISION`](crate::REVISION) of the listener, on the side that dialled.
+    /// Returns the listener's [`REVISION`](crate::REVISION), on the dialling side.
     pub fn revision(&self) -> u32 {
         self.offer.revision
     }
 
-    /// Makes the welcome tell a client of a forwarding port that it may keep spare connections.
+    /// Makes the welcome tell a client on a forwarding port that it may keep spare connections.
     pub fn allow_spares(&mut self) {
         self.offer.allows_spares = true;
     }
@@ -150,28 +150,27 @@ impl Connection {
         self.offer.allows_spares
     }
 
-    /// Makes a write fail with [`io::ErrorKind::TimedOut`] if the other side reads nothing for
-    /// `limit`. Without a limit, a client that does not read keeps its answers in this side's
-    /// memory.
+    /// Makes a write fail with [`io::ErrorKind::TimedOut`] if the peer reads nothing for `limit`. Without a limit,
+    /// responses to a client that does not read would stay in our memory.
     #[must_use]
     pub fn with_stall_limit(mut self, limit: Duration) -> Self {
         self.stall_limit = Some(StallLimit { limit, timer: None });
         self
     }
 
-    /// Limits what this connection and the others with the same share read before other tasks run.
+    /// Limits how much all connections with this share can read before yielding to other tasks.
     #[must_use]
     pub fn with_read_share(mut self, share: Arc<ReadShare>) -> Self {
         self.reader = Some(SharedReader::new(share));
         self
     }
 
-    /// Makes the connection fail with [`io::ErrorKind::TimedOut`] if written data stays
-    /// unacknowledged for `limit`. The other host may be dead, or the other side does not read.
-    /// This has no effect on local sockets, and on systems other than Linux.
+    /// Makes the connection fail with [`io::ErrorKind::TimedOut`] if written data stays unacknowledged for `limit`,
+    /// because the remote host is dead or the peer is not reading. This has no effect on local sockets, or on systems
+    /// other than Linux.
     ///
     /// # Errors
-    /// The system refuses the option.
+    /// Fails if the system rejects the socket option.
     #[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
     pub fn limit_unacknowledged(&self, limit: Duration) -> io::Result<()> {
         match self.socket() {
@@ -181,9 +180,8 @@ impl Connection {
         }
     }
 
-    /// Gives this connection a high file descriptor. If this process is killed, the system then
-    /// closes the connection before those of clients. The connection stays as it is if no high
-    /// number is free.
+    /// Moves this connection to a high file descriptor, so that the system closes it before any client connections if
+    /// this process is killed. Does nothing if no high descriptor is free.
     pub fn close_first(&mut self) {
         let socket = match &mut self.stream {
             Stream::Plain(socket) => socket,
@@ -194,11 +192,10 @@ impl Connection {
         }
     }
 
-    /// Lets the current runtime poll a connection that another one has accepted. After the TLS handshake,
-    /// the connection stays as it is.
+    /// Moves a connection that another runtime accepted to the current one. Does nothing after the TLS handshake.
     ///
     /// # Errors
-    /// The system refuses to poll the socket.
+    /// Fails if the socket cannot be registered for polling.
     pub fn into_this_runtime(mut self) -> io::Result<Self> {
         self.stream = match self.stream {
             Stream::Plain(Socket::Tcp(stream)) => Stream::Plain(Socket::Tcp(TcpStream::from_std(stream.into_std()?)?)),
@@ -217,26 +214,26 @@ impl Connection {
         }
     }
 
-    /// Describes the mistake if the caller's first bytes belong to HTTP or to the PROXY protocol. It does not wait, and
-    /// leaves the bytes unread.
+    /// Describes the mistake if the caller's first bytes belong to HTTP or the PROXY protocol. This neither waits for
+    /// the bytes nor consumes them.
     pub fn balancer_mistake(&self) -> Option<&'static str> {
         let mut start = [0; 8];
         let length = recv(self, &mut start, RecvFlags::PEEK).ok()?.0;
         balancer::mistake_in(&start[..length])
     }
 
-    /// Refuses a caller whose first bytes are not read.
+    /// Rejects a caller whose first bytes have not been read.
     pub async fn refuse_unread(mut self, reason: &str) {
         if self.welcome(&Welcome::Refused(reason.into())).await.is_ok() {
             handshake::linger(self).await;
         }
     }
 
-    /// Makes the TLS handshake on the listening side, before anything else is read. It waits at
-    /// most [`HELLO_TIMEOUT`] for each of the caller's two messages.
+    /// Performs the listening side of the TLS handshake, before anything else is read. Waits at most [`HELLO_TIMEOUT`]
+    /// for each of the caller's two messages.
     ///
     /// # Errors
-    /// One line says why the caller was refused. The caller gets a TLS alert.
+    /// Fails with a one-line reason why the caller was rejected. The caller receives a TLS alert.
     pub async fn secured(self, tls: &Tls) -> Result<Self, String> {
         self.secured_in_turn(tls, None).await?.ok_or_else(|| "the peer has disconnected".to_owned())
     }
@@ -248,26 +245,26 @@ impl Connection {
         Ok(secured.map(|secured| Connection { is_forwarded: self.is_forwarded, has_mark: self.has_mark, ..secured }))
     }
 
-    /// Returns whether the other side showed a certificate for this name.
+    /// Returns whether the peer presented a certificate for this name.
     pub fn has_certificate_for(&self, name: &str) -> bool {
         self.certificate.as_ref().is_some_and(|certificate| is_valid_for(certificate, name))
     }
 
-    /// Returns the DNS names in the certificate that the other side showed.
+    /// Returns the DNS names in the peer's certificate.
     pub fn names(&self) -> Vec<String> {
         self.certificate.as_ref().map(names).unwrap_or_default()
     }
 
-    /// Returns the URIs in the certificate that the other side showed, such as a SPIFFE id. Each has a
-    /// colon, so it differs from all DNS names.
+    /// Returns the URIs in the peer's certificate, such as a SPIFFE id. A URI contains a colon, so it cannot be
+    /// mistaken for a DNS name.
     pub fn uris(&self) -> Vec<String> {
         self.certificate.as_ref().map(uris).unwrap_or_default()
     }
 
-    /// Returns the period in which the certificate that the other side showed is valid.
+    /// Returns the validity period of the peer's certificate.
     pub fn validity(&self) -> Option<RangeInclusive<SystemTime>> {
         let certificate = EndEntityCert::try_from(self.certificate.as_ref()?).ok()?;
-        // The library has no call for the dates, but its errors for times outside them contain them.
+        // The library has no accessor for the dates, but includes them in its errors for times outside the period.
         let limit = |seconds| {
             let time = UnixTime::since_unix_epoch(Duration::from_secs(seconds));
             let limit = match certificate.verify_for_usage(&[], &[], &[], time, KeyUsage::server_auth(), None, None) {
@@ -280,7 +277,7 @@ impl Connection {
         Some(limit(0)..=limit(1 << 40))
     }
 
-    /// Returns the names of [`Connection::names`] as text for people.
+    /// Formats [`Connection::names`] for display.
     pub fn names_line(&self) -> String {
         list(&self.names())
     }
@@ -296,19 +293,19 @@ impl Connection {
     /// Answers the hello.
     ///
     /// # Errors
-    /// The connection is broken.
+    /// Fails if the connection is broken.
     pub async fn welcome(&mut self, welcome: &Welcome) -> io::Result<()> {
         let allows_spares = self.allows_spares();
         welcome.write(self, allows_spares).await?;
-        // A client's first call can follow its hello. Closing with that call unread would send a reset, which makes
-        // some systems discard the refusal.
+        // A client may send its first call right after its hello. Closing with that call unread would send a reset,
+        // which makes some systems discard the refusal.
         if matches!(welcome, Welcome::Refused(_)) {
             let _unread = recv(&*self, &mut [0; 1024], RecvFlags::empty());
         }
         Ok(())
     }
 
-    /// Returns the address of the other end, for logs.
+    /// Returns the peer's address, for logs.
     pub fn peer(&self) -> String {
         match self.socket() {
             Socket::Tcp(stream) => stream.peer_addr().map_or_else(|_| "(gone)".into(), |address| address.to_string()),
@@ -318,7 +315,7 @@ impl Connection {
 }
 
 impl StallLimit {
-    /// Is ready when the other side has read nothing for too long.
+    /// Resolves once the peer has read nothing for too long.
     fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         let limit = self.limit;
         let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(limit)));
@@ -326,7 +323,7 @@ impl StallLimit {
     }
 }
 
-/// Passes on the result of a write, or an error if the other side has not read for too long.
+/// Passes on the result of a write, or returns an error if the peer has not read for too long.
 fn limited<T>(
     stall_limit: &mut Option<StallLimit>,
     poll: Poll<io::Result<T>>,
@@ -371,8 +368,7 @@ impl Stream {
     fn poll_read(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self {
             Stream::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
-            // A missing close alert is harmless: frames have a length, and a request without an
-            // answer fails.
+            // A missing close alert is harmless, because frames are length-prefixed and an unanswered request fails.
             Stream::Tls(stream) => match Pin::new(stream).poll_read(cx, buf) {
                 Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
                 poll => poll,
@@ -397,8 +393,7 @@ impl AsyncWrite for Connection {
             Stream::Plain(stream) => Pin::new(stream).poll_flush(cx),
             Stream::Tls(stream) => Pin::new(stream).poll_flush(cx),
         };
-        // With TLS, a write can succeed into a buffer. Then only the flush waits for the other
-        // side.
+        // With TLS, a write may only reach a buffer, in which case it is the flush that waits for the peer.
         match flushed.is_pending() {
             true => limited(stall_limit, flushed, cx),
             false => flushed,
@@ -430,8 +425,8 @@ impl AsyncWrite for Socket {
         }
     }
 
-    /// After a TLS error, tokio-rustls writes only once. The default method would send the first queued record, and
-    /// lose the alert behind it.
+    /// After a TLS error, tokio-rustls writes only once. The default method would send just the first queued record,
+    /// and lose the alert behind it.
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -489,7 +484,7 @@ mod tests {
         assert_eq!(dialled.read(&mut read).await.expect("the end"), 0, "no other descriptor keeps it open");
     }
 
-    /// The system's own values add up to eleven to fifteen minutes.
+    /// The system defaults add up to between eleven and fifteen minutes.
     #[tokio::test]
     async fn both_sides_notice_a_dead_host_within_forty_seconds() {
         let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("a free port");

@@ -1,7 +1,7 @@
-//! The credentials of a client: one line with all that it needs to reach its cluster.
+//! A client's credentials: a single line with everything it needs to reach its cluster.
 //!
-//! `spec/credentials.txt` defines the line. After a prefix, it has these bytes in base64: the length of the whole line,
-//! the five fields with a zero byte between them, and a checksum. No error repeats any part of the line, because it
+//! The format is defined in `spec/credentials.txt`. A prefix is followed by the base64 encoding of the total line
+//! length, five fields separated by zero bytes, and a checksum. Errors never echo any part of the line, because it
 //! contains a private key.
 
 use std::fmt;
@@ -11,23 +11,24 @@ use aws_lc_rs::digest::{SHA256, digest};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
-/// The variable that has the line.
+/// The environment variable that holds the line.
 pub const VARIABLE: &str = "LOCK_CREDENTIALS";
-/// What errors call a line that does not come from the variable.
+/// How error messages refer to a line that did not come from the variable.
 pub(crate) const ARGUMENT: &str = "the credentials string";
 const PREFIX: &str = "plc1_";
-/// The line begins with its length. These bytes are four characters, so a line that is cut off still shows them.
+/// Size of the length field at the start of the line. It encodes to four characters, so it survives when the line is
+/// truncated.
 const LENGTH_BYTES: usize = 3;
 const CHECKSUM_BYTES: usize = 4;
 
-/// The content of a line.
+/// The decoded contents of a credentials line.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
-    /// Addresses, separated by commas.
+    /// Comma-separated addresses.
     pub endpoints: String,
     /// Name of the cluster in the members' certificates.
     pub cluster: String,
-    /// Certificates of the accepted authorities, in PEM.
+    /// Certificates of the trusted authorities, in PEM.
     pub authority: String,
     /// The client's certificate, in PEM.
     pub certificate: String,
@@ -36,7 +37,7 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Whether the text is meant as a line, even if it is damaged or follows other text, such as `NAME=`.
+    /// Whether the text looks like a credentials line, even if it is damaged or follows other text, such as `NAME=`.
     pub fn is_line(text: &str) -> bool {
         unwrapped(text).contains(PREFIX)
     }
@@ -81,7 +82,7 @@ impl FromStr for Credentials {
     }
 }
 
-/// Reads the length of the line, in big endian, from the four characters after the prefix. `None` if it has fewer.
+/// Reads the line's big-endian length from the four characters after the prefix. `None` if there are fewer than four.
 fn stated_length(encoded: &str) -> Option<usize> {
     let bytes = URL_SAFE_NO_PAD.decode(encoded.get(..4)?).ok()?;
     Some(bytes.iter().fold(0, |length, byte| length << 8 | usize::from(*byte)))
@@ -107,7 +108,7 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// Removes the quotes around a line, and the white space that a mail or an editor has put anywhere.
+/// Strips the quotes around a line, and any whitespace that an email client or editor has inserted.
 fn unwrapped(text: &str) -> String {
     text.replace([' ', '\t', '\r', '\n', '\u{feff}'], "").trim_matches(['"', '\'']).to_owned()
 }

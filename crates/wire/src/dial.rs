@@ -1,4 +1,4 @@
-//! Dialling, up to the end of the hello.
+//! Dialling a member, up to and including the hello exchange.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,29 +14,28 @@ use crate::look_up::{self, LookUps, Turn};
 use crate::tls::{Expected, Tls};
 use crate::{Connection, Endpoint, Hello, HelloError, REVISION_MIN, Role, Welcome, handshake, readable};
 
-/// The look-up of a known host may take a dial's timeout divided by this number, in addition to the
-/// timeout. It is short, because a client must be able to dial all members of a cluster within its
-/// lease.
+/// Resolving a known host may take a dial's timeout divided by this number, on top of the timeout itself. The allowance
+/// is short because a client must be able to dial every member within its lease.
 const LOOK_UP_PART: u32 = 4;
-/// Interval of further attempts to connect. The system repeats its own request ever more rarely.
+/// Interval between additional connection attempts, since the system backs off its own retries.
 const CONNECT_AGAIN: Duration = Duration::from_secs(1);
 
 /// Why a dial failed.
 #[derive(Debug, thiserror::Error)]
 pub enum DialError {
-    /// No process listens there, or the connection broke.
+    /// Nothing is listening at the address, or the connection broke.
     #[error("{0}")]
     Io(#[from] io::Error),
-    /// The TLS handshake failed: one side refused a certificate or does not speak TLS.
+    /// The TLS handshake failed: one side rejected a certificate or does not speak TLS.
     #[error("{0}")]
     Tls(String),
-    /// The connection ended during the TLS handshake, which does not show that the settings are wrong.
+    /// The connection closed during the TLS handshake, which does not necessarily mean that the settings are wrong.
     #[error("{0}")]
     HandshakeEnded(String),
-    /// The other side's first frame was wrong.
+    /// The peer's first frame was invalid.
     #[error("{0}")]
     Hello(#[from] HelloError),
-    /// The other side refused the connection and gave this reason.
+    /// The peer rejected the connection with this reason.
     #[error("refused: {0}")]
     Refused(String),
     /// The member's revision is below [`REVISION_MIN`].
@@ -45,41 +44,41 @@ pub enum DialError {
          upgrade the cluster to 0.2.0 first"
     )]
     Outdated {
-        /// Cluster of the member, or 0 while it has none.
+        /// The member's cluster id, or 0 if it has none yet.
         cluster: u128,
         /// Id of the member.
         member: u64,
         /// Revision of the member.
         revision: u32,
     },
-    /// A round trip of the dial took longer than the caller's timeout.
+    /// One of the dial's round trips took longer than the caller's timeout.
     #[error("no response within {}", readable(*.0))]
     Timeout(Duration),
 }
 
 impl DialError {
-    /// Returns whether the system reported at once that no process listens there. The member is
-    /// then stopped and not only slow.
+    /// Returns whether the system immediately reported that nothing is listening, which means that the member is
+    /// stopped rather than just slow.
     pub fn is_connection_refused(&self) -> bool {
         matches!(self, DialError::Io(error) if matches!(error.kind(), io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound))
     }
 
-    /// Returns whether the dial had no TLS and the other side accepts only TLS.
+    /// Returns whether the dial was made without TLS to a peer that requires it.
     pub fn wants_tls(&self) -> bool {
         matches!(self, DialError::Hello(HelloError::SpeaksTls))
     }
 }
 
-/// Connects, sends the hello, and waits for the welcome. Returns the connection with the listener's
-/// cluster and member id. With TLS, the other side must be the expected member.
+/// Connects, sends the hello, and waits for the welcome. Returns the connection with the listener's cluster and member
+/// id. With TLS, the peer must be the expected member.
 ///
-/// `timeout` applies to each round trip: connecting, the TLS handshake, and the hello. So a silent
-/// server costs `timeout` once, and a dial succeeds on any link whose round trip is shorter. If the
-/// host has several addresses, they are dialled in turn until one of them answers the hello.
+/// `timeout` applies separately to each round trip: the connect, the TLS handshake and the hello. A silent server
+/// therefore costs one `timeout`, and a dial succeeds over any link with a shorter round trip. If the host has several
+/// addresses, they are dialled in turn until one answers the hello.
 ///
-/// The look-up of a host's name has a time limit of its own, because a resolver whose first name
-/// server is down often needs longer than `timeout`. If the host's address is known from an earlier
-/// look-up, a new one may take a quarter of `timeout` before the known address is dialled.
+/// Name resolution has its own time limit, because a resolver whose first name server is down often takes longer than
+/// `timeout`. If the host's address is known from an earlier lookup, a new lookup gets a quarter of `timeout` before
+/// the known address is dialled.
 ///
 /// # Errors
 /// See [`DialError`].
@@ -94,8 +93,9 @@ pub async fn dial(
         .await
 }
 
-/// Like [`dial`], but once it has connected, it waits up to `limit` for the welcome. So it keeps its place in the queue
-/// of a slow member. If the host has several addresses, the next one is dialled after `timeout`, beside the earlier ones.
+/// Like [`dial`], but once connected, waits up to `limit` for the welcome, so that it keeps its place in a slow
+/// member's queue. If the host has several addresses, the next one is dialled after `timeout`, in parallel with the
+/// earlier ones.
 ///
 /// Each hello is followed by the bytes that `first_frames` returns at that moment, which saves a round trip.
 ///
@@ -114,7 +114,7 @@ pub async fn dial_with_handshake_limit(
         .await
 }
 
-/// Connects to the first address of the endpoint that accepts, and sends nothing.
+/// Connects to the first of the endpoint's addresses that accepts, without sending anything.
 pub(crate) async fn dial_plain(endpoint: &Endpoint, timeout: Duration) -> Result<Connection, DialError> {
     let socket = async {
         match endpoint {
@@ -122,7 +122,7 @@ pub(crate) async fn dial_plain(endpoint: &Endpoint, timeout: Duration) -> Result
             Endpoint::Tcp(name) => {
                 let hosts = look_up::of_this_process();
                 let mut addresses = hosts.find(name, timeout / LOOK_UP_PART).await?;
-                // The link to that member has found the address that answers.
+                // The link to that member has already found the address that answers.
                 hosts.arrange(name, &mut addresses, Turn::Same);
                 Ok(Socket::tcp(TcpStream::connect(&addresses[..]).await?)?)
             }
@@ -140,7 +140,7 @@ struct Dial<'a> {
     hello: &'a Hello,
     first_frames: &'a (dyn Fn() -> Vec<u8> + Sync),
     timeout: Duration,
-    /// Longest time from the connect to the welcome. Without it, each of these round trips has `timeout`.
+    /// Time limit from the connect to the welcome. If unset, each of these round trips gets `timeout`.
     handshake_limit: Option<Duration>,
 }
 
@@ -158,7 +158,7 @@ impl Dial<'_> {
     /// Dials the addresses of `HOST:PORT` until one answers the hello.
     async fn host(&self, hosts: &LookUps, name: &str) -> Result<Dialled, DialError> {
         let mut addresses = hosts.find(name, self.timeout / LOOK_UP_PART).await?;
-        // The name may stand for all members, and a client may be searching for the primary.
+        // The name may resolve to all members, and a client may be searching for the primary.
         hosts.arrange(name, &mut addresses, if self.hello.role == Role::Client { Turn::Next } else { Turn::Same });
         let mut failures = Vec::new();
         let mut waiting = addresses.into_iter();
@@ -167,7 +167,7 @@ impl Dial<'_> {
             let newest = waiting.next();
             running.extend(newest.map(|address| async move { (address, self.address(address).await) }));
             let ended = match newest {
-                // A member that hangs must not hide the other addresses.
+                // A hung member must not keep us from trying the other addresses.
                 Some(newest) if self.handshake_limit.is_some() && waiting.len() > 0 => {
                     let Ok(ended) = self.step(running.next()).await else {
                         hosts.on_failure(name, newest);
@@ -179,7 +179,7 @@ impl Dial<'_> {
             };
             let Some((address, result)) = ended else { break };
             match result {
-                // A refusal comes from a member, so its address is right.
+                // Only a member sends a refusal, so this is the right address.
                 answer @ (Ok(_) | Err(DialError::Refused(_))) => {
                     hosts.on_answer(name, address);
                     return answer;
@@ -205,7 +205,7 @@ impl Dial<'_> {
         self.greet(Socket::tcp(self.step(connect(address)).await??)?).await
     }
 
-    /// Makes the TLS handshake and exchanges the first frames.
+    /// Performs the TLS handshake and exchanges the first frames.
     async fn greet(&self, socket: Socket) -> Result<Dialled, DialError> {
         let Some(limit) = self.handshake_limit else {
             let connection = self.step(self.secure(socket)).await??;
@@ -220,7 +220,7 @@ impl Dial<'_> {
         Ok(Connection::secure(Box::pin(handshake::connect(tls, expected, self.hello.wanted(), socket)).await?))
     }
 
-    /// Limits the time for one round trip.
+    /// Applies the timeout to one round trip.
     async fn step<T>(&self, work: impl Future<Output = T>) -> Result<T, DialError> {
         tokio::time::timeout(self.timeout, work).await.map_err(|_| DialError::Timeout(self.timeout))
     }
@@ -244,8 +244,8 @@ async fn exchange(mut connection: Connection, hello: Hello, first_frames: Vec<u8
     }
 }
 
-/// Connects with a first attempt, which may take any time, and with a new one at each
-/// [`CONNECT_AGAIN`]. So a long timeout does not delay the connection to a host that comes back.
+/// Connects, keeping the first attempt open indefinitely and starting a new one every [`CONNECT_AGAIN`]. This way, a
+/// long timeout does not delay connecting to a host that comes back.
 async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     let later = async {
         tokio::time::sleep(CONNECT_AGAIN).await;
@@ -261,8 +261,8 @@ async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     }
 }
 
-/// How much the error of one address says about a host. An address without a route says least:
-/// `localhost` may have one for IPv6. No process listens only if all other addresses say so.
+/// Ranks how much one address's error says about the host. An unroutable address says the least, since `localhost` may
+/// have one for IPv6. We only report that nothing is listening if all other addresses agree.
 fn information(error: &DialError) -> u8 {
     use io::ErrorKind::{AddrNotAvailable, NetworkUnreachable};
     match error {
@@ -278,7 +278,7 @@ fn information(error: &DialError) -> u8 {
     }
 }
 
-/// In TLS 1.3, the dialling side learns with its first read that its certificate was refused.
+/// In TLS 1.3, the dialling side only learns on its first read that its certificate was rejected.
 fn hello_error(error: HelloError, role: Role, has_tls: bool) -> DialError {
     // Only a client can be behind a load balancer.
     let is_client = role != Role::Peer;
@@ -286,7 +286,7 @@ fn hello_error(error: HelloError, role: Role, has_tls: bool) -> DialError {
         HelloError::Io(io) => match handshake::tls_reason(io) {
             Some(reason) => DialError::Tls(reason),
             None if is_client => {
-                // After a TLS handshake, the balancer has evidently found room.
+                // If the TLS handshake completed, the balancer evidently had room.
                 let causes = match has_tls {
                     true => format!("the member may be stopping; {PASS_THROUGH}"),
                     false => format!("the member may be stopping, or {NO_ROOM}"),
@@ -323,7 +323,7 @@ mod tests {
         }
     }
 
-    /// Starts a member that welcomes each caller.
+    /// Starts a member that welcomes every caller.
     async fn member(id: u64) -> SocketAddr {
         let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("a free port");
         let address = listener.address().expect("it has one");
@@ -331,14 +331,14 @@ mod tests {
         address
     }
 
-    /// A process that is stopped: the system accepts its connections, and nothing answers.
+    /// Mimics a stopped process: the system accepts its connections, but nothing answers.
     fn stopped() -> (std::net::TcpListener, SocketAddr) {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("it has one");
         (listener, address)
     }
 
-    /// A host that does not answer connection requests, because its queue is full.
+    /// Mimics a host that ignores connection requests, by filling its accept queue.
     async fn silent() -> (tokio::net::TcpListener, Vec<TcpStream>, SocketAddr) {
         let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
         socket.bind("127.0.0.1:0".parse().expect("an address")).expect("a free port");
@@ -351,7 +351,7 @@ mod tests {
         (listener, waiting, address)
     }
 
-    /// An address at which no process listens.
+    /// An address at which nothing is listening.
     fn closed() -> (tokio::net::TcpSocket, SocketAddr) {
         let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
         socket.bind("127.0.0.1:0".parse().expect("an address")).expect("a free port");
@@ -364,7 +364,7 @@ mod tests {
         LookUps::new(move |_| Ok(addresses.clone()))
     }
 
-    /// Returns the id of the member that answers at a name.
+    /// Returns the id of the member that answers at a host name.
     async fn answering(hosts: &LookUps, role: Role) -> Result<u64, DialError> {
         let hello = Hello { role, cluster: 0, sender: 0, secret: 0 };
         let dialled =

@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use crate::input::{find_character, quoted};
 use crate::secret::{HIDDEN, can_be_secret};
 
-/// Longest path of a local socket, in bytes. The system's limit is 108.
+/// Maximum path length of a local socket, in bytes. The system's limit is 108.
 const UNIX_PATH_MAX_BYTES: usize = 100;
 const TCP_MAX_BYTES: usize = 300;
-/// Colons in an IPv6 address without `::`.
+/// Number of colons in an IPv6 address without `::`.
 const IPV6_COLONS: usize = 7;
 
 /// An address that can be dialled or listened on.
@@ -29,18 +29,18 @@ pub enum Endpoint {
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("{text} is not an address: {problem}{}", general_remedy(.problem))]
 pub struct EndpointError {
-    /// In quotes.
+    /// The invalid text, in quotes.
     text: String,
     problem: String,
 }
 
-/// Returns the end of the error. It is empty if the problem has its own remedy.
+/// Returns the hint that ends the error message. It is empty if the problem comes with its own hint.
 fn general_remedy(problem: &str) -> &'static str {
     if problem.contains("; ") { "" } else { "; use HOST:PORT (127.0.0.1:7101) or unix:PATH" }
 }
 
 impl EndpointError {
-    /// The error for a text that can be a secret. It omits the exact problem, which would repeat parts of the text.
+    /// The error for input that may be a secret. It omits the exact problem, which would echo parts of the input.
     pub(crate) fn of_secret() -> Self {
         EndpointError { text: HIDDEN.into(), problem: "it looks like a key, a token or a password".into() }
     }
@@ -67,9 +67,9 @@ fn unix(path: &str) -> Result<Endpoint, String> {
     crate::input::path(path.as_ref()).map(Endpoint::Unix)
 }
 
-/// Checks the form of `HOST:PORT`, without a look-up of the host. The error describes the first mistake.
+/// Checks the syntax of `HOST:PORT`, without resolving the host. The error describes the first mistake.
 fn tcp(text: &str) -> Result<Endpoint, String> {
-    // A URL and a list also have forbidden characters. They are tested first, because each has its own remedy.
+    // URLs and lists also contain forbidden characters, but are checked first because each has its own hint.
     if let Some((scheme, _)) = text.split_once("://") {
         return Err(format!("it is a URL; leave out '{scheme}://' and any path"));
     }

@@ -1,11 +1,13 @@
-//! Keeps a fork from happening in the middle of a TLS handshake's computation.
+//! Prevents a fork in the middle of a TLS handshake's computation.
 //!
-//! AWS-LC guards its random numbers with process-wide locks. If another thread holds one during a fork, the child hangs
-//! in its own first handshake, or when it exits. So **a fork waits until no thread is inside [`without_fork`]**.
+//! AWS-LC guards its random number generator with process-wide locks. If another thread holds one during a fork, the
+//! child hangs in its own first handshake, or on exit. To prevent this, **a fork waits until no thread is inside
+//! [`without_fork`]**.
 //!
 //! The gate uses only atomics, because the child could not safely unlock a mutex for which other threads were waiting.
 //!
-//! A thread that has made a handshake also takes one of those locks briefly when it exits, which the gate cannot cover.
+//! A thread that has performed a handshake also takes one of those locks briefly when it exits, which the gate cannot
+//! cover.
 
 use std::ffi::c_int;
 use std::sync::atomic::Ordering::SeqCst;
@@ -22,14 +24,15 @@ static INSIDE: AtomicUsize = AtomicUsize::new(0);
 static FORKS: AtomicUsize = AtomicUsize::new(0);
 
 #[expect(unsafe_code, reason = "there is no safe call for it")]
-// SAFETY: This is the signature in POSIX, and the handlers only use atomics and sleep.
+// SAFETY: This is the POSIX signature, and the handlers only use atomics and sleep.
 unsafe extern "C" {
     safe fn pthread_atfork(prepare: extern "C" fn(), parent: extern "C" fn(), child: extern "C" fn()) -> c_int;
 }
 
-/// Runs short work during which the process must not fork. The work must not call this function again.
+/// Runs a short piece of work during which the process must not fork. The work must not call this function again.
 pub(crate) fn without_fork<T>(work: impl FnOnce() -> T) -> T {
-    // Two threads may both register the handlers, which is harmless. Neither may begin its work without them.
+    // Two threads may both register the handlers, which is harmless. What matters is that neither starts its work
+    // without them.
     if !HAS_HANDLERS.load(SeqCst) {
         assert_eq!(pthread_atfork(close, open_in_parent, open_in_child), 0, "there is no memory for a fork handler");
         HAS_HANDLERS.store(true, SeqCst);
@@ -97,7 +100,7 @@ mod tests {
                 });
             });
             has_begun.wait();
-            // With a user id, the standard library forks instead of calling posix_spawn.
+            // Setting a user id makes the standard library fork instead of calling posix_spawn.
             let status = Command::new("true").uid(rustix::process::getuid().as_raw()).status();
             assert!(status.expect("it starts").success());
             assert!(has_ended.load(SeqCst));

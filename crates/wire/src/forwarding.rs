@@ -1,8 +1,8 @@
-//! Forwarded connections: a process passes a client's bytes to a member, and the member's bytes back.
+//! Forwarded connections, where a process relays bytes between a client and a member.
 //!
-//! The forwarder reads none of these bytes, so TLS stays end to end. It can send a mark before them. The member
-//! then gives that client no address to dial, and never treats the connection as a member's. Any
-//! caller can send the mark, because it only takes rights away.
+//! The forwarder does not interpret these bytes, so TLS stays end to end. It can send a mark byte ahead of them, in
+//! which case the member gives that client no address to dial and never treats the connection as another member's. Any
+//! caller may send the mark, because it only takes privileges away.
 
 use std::io;
 use std::net::IpAddr;
@@ -17,16 +17,17 @@ use crate::connection::Socket;
 use crate::dial::dial_plain;
 use crate::{Connection, DialError, Endpoint, HELLO_TIMEOUT, HelloError};
 
-/// No hello and no TLS record begins with this byte.
+/// Neither a hello nor a TLS record begins with this byte.
 const MARK: u8 = 0xf0;
-/// Time for which a client can still write after the member has closed. A reset could overtake the member's last bytes.
+/// How long a client can keep writing after the member has closed. Without this delay, a reset could overtake the
+/// member's last bytes.
 const LINGER: Duration = Duration::from_millis(500);
 
 impl Connection {
-    /// Waits for the caller's first byte on the listening side, and takes the mark if there is one.
+    /// Waits for the caller's first byte on the listening side, and consumes it if it is the mark.
     ///
     /// # Errors
-    /// The caller has gone, or has sent nothing within [`HELLO_TIMEOUT`].
+    /// Fails if the caller has disconnected, or sends nothing within [`HELLO_TIMEOUT`].
     pub async fn read_mark(&mut self) -> Result<(), HelloError> {
         let first = timeout(HELLO_TIMEOUT, self.socket().peek()).await.map_err(|_| HelloError::Timeout)??;
         if first == MARK {
@@ -58,10 +59,10 @@ impl Socket {
     }
 }
 
-/// Opens the connection to a member for [`relay`].
+/// Connects to a member for [`relay`].
 ///
 /// # Errors
-/// The member cannot be reached within `limit`.
+/// Fails if the member cannot be reached within `limit`.
 pub async fn connect(member: &Endpoint, sends_mark: bool, limit: Duration) -> Result<Connection, DialError> {
     let mut connection = dial_plain(member, limit).await?;
     if sends_mark {
@@ -70,7 +71,7 @@ pub async fn connect(member: &Endpoint, sends_mark: bool, limit: Duration) -> Re
     Ok(connection)
 }
 
-/// Passes bytes in both directions until the member closes its connection.
+/// Relays bytes in both directions until the member closes its connection.
 ///
 /// A client can send a release and exit (C2). Writes to it then fail, but its bytes still reach the member.
 pub async fn relay(client: Connection, member: Connection) {

@@ -1,7 +1,7 @@
-//! The TLS handshake on both sides, and its errors in words.
+//! Both sides of the TLS handshake, and readable messages for its errors.
 //!
-//! Whichever side rejects the other sends a TLS alert with the reason. It then reads on for a moment, because closing a
-//! socket that has unread bytes resets the connection, and the reset can overtake the alert.
+//! Whichever side rejects the other sends a TLS alert with the reason. It then keeps reading for a moment, because
+//! closing a socket with unread bytes resets the connection, and the reset can overtake the alert.
 //!
 //! A client waits for its turn in a [`HandshakeQueue`] before the member does any cryptography for it.
 
@@ -24,14 +24,14 @@ use crate::fork_gate::without_fork;
 use crate::tls::{Expected, Tls, is_member_name, signatures};
 use crate::{DialError, HELLO_TIMEOUT, HandshakeQueue, Wanted, readable};
 
-/// Start of the error for a connection that has ended without a TLS alert.
+/// Prefix of the error for a connection that closed without a TLS alert.
 pub const ENDED: &str = "the connection closed during the TLS handshake";
-/// Longest time for which the bytes of a refused connection are read.
+/// How long to keep reading from a rejected connection.
 const LINGER: Duration = Duration::from_millis(500);
 const LINGER_MAX_BYTES: u64 = 64 << 10;
 
-/// Makes the handshake of the listening side. A client first waits for its turn in the queue. Returns `None` if the
-/// client disconnects after its first message. An error is one line about the caller.
+/// Performs the listening side of the handshake. A client first waits for its turn in the queue. Returns `None` if the
+/// client disconnects after its first message, and otherwise fails with a one-line message about the caller.
 pub(crate) async fn accept(
     tls: &Tls,
     socket: Socket,
@@ -39,18 +39,18 @@ pub(crate) async fn accept(
 ) -> Result<Option<TlsStream<Socket>>, String> {
     let too_late = |_| format!("the peer did not complete the TLS handshake within {}", readable(HELLO_TIMEOUT));
 
-    // The caller's first message has the server name, which shows whether the caller is a member.
+    // The caller's first message contains the server name, which shows whether the caller is a member.
     let mut acceptor = LazyConfigAcceptor::new(Acceptor::default(), socket);
     let start = match timeout(HELLO_TIMEOUT, &mut acceptor).await.map_err(too_late)? {
         Ok(start) => start,
         Err(error) => return Err(refuse(&error, acceptor.take_io()).await),
     };
 
-    // Members do not wait behind clients. A client that poses as a member skips only the queue, and no check of the
-    // handshake.
+    // Members do not wait behind clients. A client that poses as a member only skips the queue, not any of the
+    // handshake's checks.
     let is_member = start.client_hello().server_name().is_some_and(is_member_name);
     let queue = if is_member { None } else { queue };
-    // A client counts as waiting until its handshake has finished, because its own host may lack CPU time.
+    // A client counts as waiting until its handshake finishes, because its own host may be short of CPU time.
     let waiting = queue.map(HandshakeQueue::arrive);
     if let Some(waiting) = &waiting
         && !waiting.turn(|| start.io.has_ended()).await
@@ -58,18 +58,18 @@ pub(crate) async fn accept(
         return Ok(None);
     }
 
-    // The timeout begins again, so that the wait in the queue does not count.
+    // Restart the timeout, so that time spent in the queue does not count.
     let result = timeout(HELLO_TIMEOUT, start.into_stream(tls.sides().server).into_fallible()).await;
     drop(waiting);
     match result.map_err(too_late)? {
         Ok(stream) => Ok(Some(stream.into())),
-        // The caller speaks TLS, and neither side has rejected the other. It has only given up.
+        // The caller speaks TLS and neither side rejected the other, so it simply gave up.
         Err((error, _)) if tls_error(&error).is_none() => Ok(None),
         Err((error, socket)) => Err(refuse(&error, Some(socket)).await),
     }
 }
 
-/// Lets the alert arrive, and returns the reason.
+/// Gives the alert time to arrive, and returns the reason.
 async fn refuse(error: &io::Error, socket: Option<Socket>) -> String {
     if let Some(socket) = socket {
         linger(socket).await;
@@ -87,7 +87,7 @@ async fn refuse(error: &io::Error, socket: Option<Socket>) -> String {
     }
 }
 
-/// Closes a refused connection, after a time in which the refusal can arrive.
+/// Closes a rejected connection, after giving the refusal time to arrive.
 pub(crate) async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     let rest = async {
         stream.shutdown().await?;
@@ -96,7 +96,7 @@ pub(crate) async fn linger(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
     drop(timeout(LINGER, rest).await);
 }
 
-/// Makes the handshake of the dialling side.
+/// Performs the dialling side of the handshake.
 pub(crate) async fn connect(
     tls: &Tls,
     expected: Expected,
@@ -129,7 +129,7 @@ pub(crate) async fn connect(
             ));
         }
         Error::AlertReceived(_) => {}
-        // In a task of its own, so that the dial's timeout cannot hide the reason.
+        // Linger in a separate task, so that the dial's timeout cannot hide the reason.
         _ => drop(tokio::spawn(linger(socket))),
     }
     if let Some((found, configured)) = other_cluster(error) {
@@ -137,7 +137,7 @@ pub(crate) async fn connect(
             "the server's certificate is for the cluster '{found}', but the configured cluster name is '{configured}'"
         )));
     }
-    // Only a caller that accepts any member can use the address of a load balancer.
+    // Only a caller that accepts any member could be dialling a load balancer.
     if expected == Expected::AnyMember
         && let Some(remedy) = balancer_remedy(error)
     {
@@ -146,7 +146,7 @@ pub(crate) async fn connect(
     Err(DialError::Tls(problem))
 }
 
-/// Returns the cluster in the server's certificate and the expected one, if a member of another cluster has answered.
+/// If a member of another cluster answered, returns the cluster in its certificate and the expected one.
 fn other_cluster(error: &Error) -> Option<(String, String)> {
     let Error::InvalidCertificate(CertificateError::NotValidForNameContext { expected, presented }) = error else {
         return None;
@@ -162,17 +162,17 @@ fn plain_name(name: &str) -> &str {
     name.split('"').nth(1).unwrap_or(name)
 }
 
-/// The remedy if a load balancer can cause this failure of a client's handshake.
+/// Returns a hint if a load balancer could have caused this failure of a client's handshake.
 fn balancer_remedy(error: &Error) -> Option<&'static str> {
     use CertificateError::{ExpiredContext, NotValidYetContext};
     match error {
         // A member without TLS does not answer at all.
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => Some(NO_HTTP),
-        // The member has read other bytes before those of the client.
+        // The member read other bytes ahead of the client's.
         Error::AlertReceived(AlertDescription::DecodeError) => Some(MAYBE_PROXY),
         Error::InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. }) => None,
         Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => Some(OTHER_CA),
-        // The member has rejected the client's certificate, and that error has its own remedy.
+        // The member rejected the client's certificate, and that error has its own hint.
         Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::CertificateExpired) => None,
         _ => Some(NO_TERMINATION),
     }
@@ -182,17 +182,17 @@ fn tls_error(error: &io::Error) -> Option<&Error> {
     error.get_ref()?.downcast_ref()
 }
 
-/// Returns the certificate that the other side showed.
+/// Returns the peer's certificate.
 pub(crate) fn peer_certificate<S>(stream: &TlsStream<S>) -> Option<CertificateDer<'static>> {
     stream.get_ref().1.peer_certificates()?.first().map(|certificate| certificate.clone().into_owned())
 }
 
-/// Returns an error of a dialled TLS stream in words, or `None` if TLS did not cause it.
+/// Describes an error on a dialled TLS stream, or returns `None` if TLS did not cause it.
 pub(crate) fn tls_reason(error: &io::Error) -> Option<String> {
     tls_error(error).map(|error| handshake_words(error, "the server"))
 }
 
-/// Describes a failed handshake in one line. `peer` names the other end, as in "the server".
+/// Describes a failed handshake in one line. `peer` is what to call the other end, such as "the server".
 fn handshake_words(error: &Error, peer: &str) -> String {
     match error {
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => format!("{peer} does not speak TLS"),
@@ -216,7 +216,7 @@ fn handshake_words(error: &Error, peer: &str) -> String {
                 "{peer} rejected our certificate (TLS alert {alert:?}); check that both sides use the same CA and \
                  cluster name, and check the certificate's extended key usage"
             ),
-            // The caller adds the remedy for a load balancer.
+            // The caller adds the load balancer hint.
             AlertDescription::DecodeError => format!("{peer} could not decode the TLS handshake"),
             other => format!("{peer} aborted the TLS handshake (alert {other:?}); see its log for the reason"),
         },
@@ -224,7 +224,7 @@ fn handshake_words(error: &Error, peer: &str) -> String {
     }
 }
 
-/// Describes an error in one line. `whose` names the certificate that was checked.
+/// Describes an error in one line. `whose` says which certificate was checked.
 pub(crate) fn words(error: &Error, whose: &str) -> String {
     match error {
         Error::InvalidCertificate(problem) => certificate_words(problem, whose),

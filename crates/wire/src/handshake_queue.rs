@@ -1,12 +1,13 @@
 //! The queue in which clients wait for their TLS handshake.
 //!
-//! A handshake costs as much as 15 renewals, and clients can arrive much faster than a member can welcome them. The
-//! member must then keep the leases of its current clients, and spend the rest of its time on handshakes that succeed:
+//! A handshake costs as much as 15 renewals, and clients can arrive much faster than a member can accept them. The
+//! member must then keep renewing its current clients' leases, and spend the rest of its time on handshakes that will
+//! succeed:
 //!
-//! - **Only two handshakes begin in each turn of the runtime**, so the calls on open connections go first.
-//! - **A caller that has gone costs no handshake.** The queue checks that after its last wait, right before the
-//!   cryptography.
-//! - **A handshake begins only for a caller that is not about to give up**, see [`WAIT_MAX`].
+//! - **Only two handshakes start per turn of the runtime**, so calls on open connections go first.
+//! - **A caller that has disconnected costs no handshake.** The queue checks for this after its last wait, right before
+//!   the cryptography.
+//! - **A handshake only starts if the caller is not about to give up**; see [`WAIT_MAX`].
 //!
 //! Serving the newest caller first would favour the speculative second dials of clients that are already connected.
 
@@ -17,17 +18,17 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
-/// Most handshakes that begin before other tasks run.
+/// Maximum number of handshakes started before yielding to other tasks.
 const STARTS_AT_ONCE: usize = 2;
-/// A caller that has waited for this time goes to the end of the queue. Clients give up after 7.5 to 10 s, so a longer
-/// queue would serve only callers that leave before their welcome.
+/// A caller that has waited this long moves to the back of the queue. Clients give up after 7.5 to 10 s, so a longer
+/// queue would only serve callers that leave before their welcome arrives.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// The handshakes of one listener.
+/// The handshake queue of one listener.
 #[derive(Debug)]
 pub struct HandshakeQueue {
     starts: Semaphore,
-    /// The arrival time of each caller whose handshake has not finished. Later callers have greater keys.
+    /// Arrival time of each caller whose handshake has not finished. Later callers have higher keys.
     arrivals: Mutex<BTreeMap<u64, Instant>>,
 }
 
@@ -44,8 +45,8 @@ impl Default for HandshakeQueue {
 }
 
 impl HandshakeQueue {
-    /// Counts a caller for [`HandshakeQueue::longest_wait`] until the result is dropped. The limit on connections
-    /// bounds the queue.
+    /// Includes a caller in [`HandshakeQueue::longest_wait`] until the result is dropped. The connection limit bounds
+    /// the queue.
     pub(crate) fn arrive(&self) -> Waiting<'_> {
         let mut arrivals = self.arrivals();
         let key = arrivals.keys().next_back().map_or(0, |last| last + 1);
@@ -53,7 +54,7 @@ impl HandshakeQueue {
         Waiting { key, queue: self }
     }
 
-    /// The age of the oldest handshake that is queued or running, or zero without one.
+    /// The age of the oldest handshake that is queued or running, or zero if there is none.
     pub fn longest_wait(&self) -> Duration {
         self.arrivals().values().next().map_or(Duration::ZERO, Instant::elapsed)
     }
@@ -64,12 +65,13 @@ impl HandshakeQueue {
 }
 
 impl Waiting<'_> {
-    /// Waits until the caller's handshake may begin. Returns false if the caller has gone.
+    /// Waits until the caller's handshake may start. Returns false if the caller has disconnected.
     pub(crate) async fn turn(&self, has_gone: impl Fn() -> bool) -> bool {
         loop {
             let turn = async {
                 let _permit = self.queue.starts.acquire().await;
-                // Other tasks run while the caller has the permit. On a member that lacks CPU time, that takes long.
+                // Let other tasks run while the caller holds the permit. On a member that is short of CPU time, this
+                // takes a while.
                 tokio::task::yield_now().await;
             };
             let is_its_turn = timeout(WAIT_MAX, turn).await.is_ok();

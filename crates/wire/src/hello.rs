@@ -1,14 +1,14 @@
-//! The first frame in each direction. Its layout never changes, so that any two versions can tell
-//! each other why they refuse the connection.
+//! The first frame in each direction. Its layout never changes, so that any two versions can tell each other why they
+//! are rejecting a connection.
 //!
 //! ```text
 //! hello    magic "PLUMERIA" | version u16 | role u8 | cluster u128 | sender u64 | secret u128
 //! welcome  magic "PLUMERIA" | version u16 | code u8 | cluster u128 | member u64 |
 //!          length u16 | reason
 //! ```
-//! All numbers are little endian. Magic and version come first and are checked before the rest. A
-//! welcome that accepts has the listener's revision (u32) in place of a reason. If that is
-//! missing, the revision is 0. The byte 1 can follow the revision, see [`Offer::allows_spares`].
+//! All numbers are little endian. The magic and version come first and are checked before the rest. An accepting
+//! welcome carries the listener's revision (u32) in place of a reason, and a missing revision means 0. The revision may
+//! be followed by the byte 1; see [`Offer::allows_spares`].
 
 use std::io;
 use std::time::Duration;
@@ -18,27 +18,26 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::balancer::NO_HTTP;
 
-/// Version of the messages after the hello. Both ends must have the same.
+/// Version of the messages after the hello. It must be the same on both ends.
 pub const VERSION: u16 = 1;
-/// Revision of the messages within [`VERSION`]. A later revision only adds calls and variants, so a
-/// side may use them only if the other side has their revision.
+/// Revision of the messages within [`VERSION`]. Later revisions only add calls and variants, which a side may use only
+/// if its peer supports that revision.
 ///
 /// - 11: dials that ask for particular members ([`Hello::wanting`]), and the calls `is_in_use` and `fetch_mail`
 pub const REVISION: u32 = 11;
-/// Oldest revision of a member that can be dialled, which is that of version 0.2.0.
+/// Oldest member revision that can be dialled, which corresponds to version 0.2.0.
 pub const REVISION_MIN: u32 = 11;
 
-/// Longest wait for the other end's first frame. It limits how long a silent caller occupies a
-/// socket.
+/// Timeout for the peer's first frame. It limits how long a silent caller can occupy a socket.
 pub const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 
 const MAGIC: &[u8; 8] = b"PLUMERIA";
 /// Magic and version.
 const START_BYTES: usize = 10;
 const HELLO_BYTES: usize = START_BYTES + 41;
-/// Without the reason.
+/// Size of a welcome, excluding the reason.
 const WELCOME_BYTES: usize = START_BYTES + 27;
-/// First byte of a TLS record. The next one is the first byte of its version, 3.
+/// First byte of a TLS record. It is followed by the first byte of the TLS version, 3.
 const TLS_ALERT: u8 = 0x15;
 const TLS_HANDSHAKE: u8 = 0x16;
 const REASON_MAX_BYTES: usize = 1024;
@@ -48,7 +47,7 @@ const REASON_MAX_BYTES: usize = 1024;
 pub enum Role {
     /// Messages from another member of the cluster.
     Peer = 1,
-    /// Requests of a client.
+    /// Requests from a client.
     Client = 2,
 }
 
@@ -57,7 +56,7 @@ pub enum Role {
 pub struct Hello {
     /// Purpose of the connection.
     pub role: Role,
-    /// Cluster that the dialler belongs to or expects, or 0 if it knows none.
+    /// Cluster that the dialler belongs to or expects, or 0 if unknown.
     pub cluster: u128,
     /// Member id of the dialler, or 0 for a client.
     pub sender: u64,
@@ -81,45 +80,45 @@ impl std::fmt::Debug for Hello {
 pub enum Welcome {
     /// The connection may be used.
     Accepted {
-        /// Cluster of the listener, or 0 while it has none.
+        /// The listener's cluster id, or 0 if it has none yet.
         cluster: u128,
         /// Member id of the listener.
         member: u64,
     },
-    /// The connection is refused, for the reason in this line.
+    /// The connection is rejected, with a one-line reason.
     Refused(String),
 }
 
-/// What a welcome that accepts says in place of a reason.
+/// What an accepting welcome carries in place of a reason.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Offer {
     pub(crate) revision: u32,
-    /// Whether the client may keep spare connections although it has come through a forwarding port.
+    /// Whether the client may keep spare connections even though it came in through a forwarding port.
     pub(crate) allows_spares: bool,
 }
 
 /// Why a first frame could not be read.
 #[derive(Debug, thiserror::Error)]
 pub enum HelloError {
-    /// The other side does not speak this protocol.
+    /// The peer does not speak this protocol.
     #[error("the peer does not speak Plumeria's protocol; {NO_HTTP}")]
     NotPlumeria,
-    /// The other side speaks TLS.
+    /// The peer speaks TLS.
     #[error("the peer speaks TLS, but this process has no certificate; configure TLS on both sides, or on neither")]
     SpeaksTls,
-    /// The other side speaks another version.
+    /// The peer speaks a different protocol version.
     #[error("the peer uses protocol version {theirs}, but this process uses {VERSION}; upgrade the older one")]
     Version {
-        /// The other side's version.
+        /// The peer's version.
         theirs: u16,
     },
-    /// The caller is a client that needs connections which members do not offer.
+    /// The caller is a client that needs a kind of connection that members do not offer.
     #[error("this client is too old for the cluster: upgrade its Plumeria library or lockctl")]
     OutdatedClient,
     /// The frame contains an unknown role or code.
     #[error("the peer sent a malformed handshake message and may not be Plumeria; check the address and port")]
     Malformed,
-    /// The connection ended before the frame.
+    /// The connection closed before the frame arrived.
     #[error("the connection closed during the protocol handshake: {0}")]
     Io(#[from] io::Error),
     /// No frame arrived within [`HELLO_TIMEOUT`].
@@ -128,7 +127,7 @@ pub enum HelloError {
 }
 
 impl Hello {
-    /// Writes the hello, and `following` in the same packet.
+    /// Writes the hello and `following` in the same packet.
     pub(crate) async fn write<W: AsyncWrite + Unpin>(&self, to: &mut W, following: &[u8]) -> io::Result<()> {
         let mut frame = Vec::with_capacity(HELLO_BYTES + following.len());
         frame.extend_from_slice(MAGIC);
@@ -152,7 +151,7 @@ impl Hello {
         let role = match (role, sender) {
             (1, _) => Role::Peer,
             (2, 0) => Role::Client,
-            // Only clients before 0.1.2 name a session in a hello.
+            // Only clients older than 0.1.2 put a session in the hello.
             (2 | 3, _) => return Err(HelloError::OutdatedClient),
             _ => return Err(HelloError::Malformed),
         };
@@ -208,8 +207,8 @@ impl Welcome {
     }
 }
 
-/// Reads the fixed part of a first frame. Fails as soon as its start is wrong, because another
-/// protocol may send fewer bytes and then wait for an answer.
+/// Reads the fixed part of a first frame. Fails as soon as the leading bytes are wrong, because another protocol may
+/// send fewer bytes and then wait for a response.
 async fn read_frame<const BYTES: usize>(from: &mut (impl AsyncRead + Unpin)) -> Result<[u8; BYTES], HelloError> {
     let mut frame = [0; BYTES];
     let mut length = 0;

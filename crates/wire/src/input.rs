@@ -1,8 +1,8 @@
-//! Checks for text that people write: variables, flags and files.
+//! Validation of human-written input: environment variables, flags and files.
 //!
-//! Such text arrives as editors, shells, spreadsheets and container tools save it. This module
-//! accepts what has only one meaning and refuses the rest. Each error names the character or the
-//! line that is wrong and says what to write instead.
+//! Such input arrives in whatever form editors, shells, spreadsheets and container tools save it. This module accepts
+//! anything unambiguous and rejects the rest. Each error points to the offending character or line and says what to
+//! write instead.
 //!
 //! | input | result |
 //! |---|---|
@@ -28,15 +28,15 @@ use crate::secret::{self, HIDDEN, can_be_secret};
 use crate::{Endpoint, EndpointError};
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
-/// Longest text that an error repeats, in characters.
+/// Maximum length of the input echoed in an error, in characters.
 const SHOWN_MAX: usize = 100;
 
-/// Returns `given`, the value of a flag, or else the value of the variable `name`.
+/// Returns the flag value `given`, falling back to the environment variable `name`.
 ///
 /// A variable is read only if the flag is missing. An empty variable counts as unset.
 ///
 /// # Errors
-/// `parse` refuses the variable's value. The error names the variable.
+/// Fails if `parse` rejects the variable's value. The error includes the variable's name.
 pub fn or_variable<T, E: Display>(
     given: Option<T>,
     name: &str,
@@ -62,8 +62,8 @@ fn parse_variable<T, E: Display>(
     value.map(parse).transpose().map_err(|problem| format!("invalid environment variable {name}: {problem}"))
 }
 
-/// Removes what env files leave around a value: a byte order mark, white space with the carriage
-/// return of a Windows line end, and one pair of quotes.
+/// Strips what env files leave around a value: a byte order mark, whitespace (including the carriage return of a
+/// Windows line ending), and one pair of quotes.
 fn without_wrapping(value: &OsStr) -> &OsStr {
     let value = value.as_bytes();
     let value = value.strip_prefix("\u{feff}".as_bytes()).unwrap_or(value).trim_ascii();
@@ -74,15 +74,15 @@ fn without_wrapping(value: &OsStr) -> &OsStr {
     OsStr::from_bytes(unquoted)
 }
 
-/// Parses a variable's value that is text.
+/// Parses a variable's value as text.
 ///
 /// # Errors
-/// The value is not UTF-8, or `T` refuses it.
+/// Fails if the value is not UTF-8, or `T` rejects it.
 pub fn text<T: FromStr<Err: Display>>(value: &OsStr) -> Result<T, String> {
     let shown = quoted(&value.to_string_lossy());
     let text = value.to_str().ok_or_else(|| format!("{shown} is not UTF-8"))?;
     text.parse().map_err(|problem: T::Err| {
-        // The standard library's errors do not repeat the text.
+        // The standard library's errors do not include the input.
         let problem = problem.to_string();
         let problem = if shown == HIDDEN { secret::hide_in(&problem) } else { problem };
         if problem.contains(&shown) { problem } else { format!("{shown}: {problem}") }
@@ -92,8 +92,8 @@ pub fn text<T: FromStr<Err: Display>>(value: &OsStr) -> Result<T, String> {
 /// Checks a path. An existing path is always accepted.
 ///
 /// # Errors
-/// The path is empty, or it contains text that is there by mistake: surrounding quotes, a
-/// carriage return, a `~` or `$NAME` that no shell has replaced, or a private key.
+/// Fails if the path is empty, or contains something that is there by mistake: surrounding quotes, a carriage return,
+/// an unexpanded `~` or `$NAME`, or a private key.
 pub fn path(path: &OsStr) -> Result<PathBuf, String> {
     // A path that is not UTF-8 is accepted too.
     if let Some(text) = path.to_str()
@@ -111,7 +111,7 @@ fn path_problem(path: &str) -> Option<String> {
         return Some("it is empty".into());
     };
 
-    // The text is no path at all, or its author expected a shell to expand it.
+    // The text is not a path at all, or its author expected a shell to expand it.
     if secret::is_key(path) {
         return Some("it looks like a key; pass the path of a file, not its content".into());
     }
@@ -129,7 +129,7 @@ fn path_problem(path: &str) -> Option<String> {
         return Some("it is a URL; use a local path".into());
     }
 
-    // Characters were copied together with the path. Spaces and apostrophes are normal in the middle of a path.
+    // Stray characters were copied along with the path. Spaces and apostrophes are normal in the middle of one.
     if first.is_whitespace() {
         return Some(format!("it begins with {}", name(first)));
     }
@@ -153,19 +153,21 @@ fn has_shell_variable(text: &str) -> bool {
     after_dollars.any(|rest| rest.starts_with(|c: char| c.is_alphabetic() || "_{(".contains(c)))
 }
 
-/// Parses a duration such as `30s` or `1h 30m`. Flags, settings and HTTP parameters all use this function, so that a
-/// text has the same meaning everywhere.
+/// Parses a duration such as `30s` or `1h 30m`. Flags, settings and HTTP parameters all use this function, so that the
+/// syntax is the same everywhere.
 ///
 /// # Errors
-/// The text is not a duration. The error does not repeat it.
+/// Fails if the text is not a duration. The error does not echo it.
 pub fn duration(text: &str) -> Result<Duration, String> {
     parse_duration(text).map_err(|problem| format!("{problem}; use a value such as 500ms, 30s, 5m or 2h"))
 }
 
-/// Parses the length of a job's period. Periods are equally long, so they cannot follow months or years.
+/// Parses the length of a job's period. All periods are the same length, so they cannot follow calendar months or
+/// years.
 ///
 /// # Errors
-/// The text is not a [`duration`], or has months or years. In that case, the error includes `calendar_advice`.
+/// Fails if the text is not a [`duration`], or if it uses months or years, in which case the error includes
+/// `calendar_advice`.
 pub fn period(text: &str, calendar_advice: &str) -> Result<Duration, String> {
     let mut units = text.split(|character: char| !character.is_alphabetic());
     // In ISO 8601, `M` can also mean minutes.
@@ -196,10 +198,10 @@ fn parse_duration(text: &str) -> Result<Duration, &'static str> {
     }
 }
 
-/// Splits a list at its commas. A comma at the end is accepted.
+/// Splits a comma-separated list. A trailing comma is allowed.
 ///
 /// # Errors
-/// An item is empty.
+/// Fails if an item is empty.
 pub fn items(list: &str) -> Result<Vec<&str>, String> {
     let list = list.trim();
     let items: Vec<&str> = list.strip_suffix(',').unwrap_or(list).split(',').map(str::trim).collect();
@@ -210,7 +212,7 @@ pub fn items(list: &str) -> Result<Vec<&str>, String> {
     }
 }
 
-/// Addresses in one text, separated by commas.
+/// A comma-separated list of addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Endpoints(pub Vec<Endpoint>);
 
@@ -220,7 +222,7 @@ impl FromStr for Endpoints {
     fn from_str(list: &str) -> Result<Self, String> {
         let endpoint = |item: &str| item.parse::<Endpoint>().map_err(|error| error.to_string());
         let parsed = items(list)?.into_iter().map(endpoint).collect::<Result<_, _>>().map(Endpoints);
-        // A comma can be part of a password, so the wrong item alone may look harmless.
+        // A password can contain a comma, so the invalid item may look harmless on its own.
         parsed.map_err(|line| if can_be_secret(list) { EndpointError::of_secret().to_string() } else { line })
     }
 }
@@ -228,7 +230,7 @@ impl FromStr for Endpoints {
 /// Reads a text file of at most `max_bytes`.
 ///
 /// # Errors
-/// One line, without the path, says why the file cannot be read.
+/// Fails with a one-line message, without the path, that says why the file cannot be read.
 pub fn read_text(path: &Path, max_bytes: u64) -> Result<String, String> {
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(max_bytes + 1).read_to_end(&mut bytes));
@@ -244,7 +246,7 @@ pub fn read_text(path: &Path, max_bytes: u64) -> Result<String, String> {
     decode(&bytes)
 }
 
-/// Decodes UTF-8, or the encoding that a byte order mark names. No text file contains a NUL.
+/// Decodes UTF-8, or the encoding given by a byte order mark. A text file never contains a NUL.
 fn decode(bytes: &[u8]) -> Result<String, String> {
     let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
     if is_malformed || text.contains('\0') {
@@ -254,26 +256,25 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
     Ok(text.into_owned())
 }
 
-/// Returns the number of the line that contains this byte. The first line is 1.
+/// Returns the 1-based number of the line that contains this byte.
 pub fn line_of(text: &[u8], at: usize) -> usize {
     1 + text.iter().take(at).filter(|byte| **byte == b'\n').count()
 }
 
-/// Finds the first character that `is_wrong` and returns its name and position, as in
-/// "';' (character 4)".
+/// Finds the first character that matches `is_wrong`, and returns its name and position, as in "';' (character 4)".
 pub fn find_character(text: &str, is_wrong: impl Fn(char) -> bool) -> Option<String> {
     let found = text.chars().enumerate().find(|(_, character)| is_wrong(*character));
     found.map(|(index, character)| format!("{} (character {})", name(character), index + 1))
 }
 
-/// Whether this is a typographic quote, an invisible character or a special space. Word processors
-/// and web pages put them in place of ASCII characters.
+/// Whether this is a typographic quote, an invisible character or a special space, which word processors and web pages
+/// substitute for ASCII characters.
 fn is_stray(character: char) -> bool {
     matches!(character,
         '\u{a0}' | '\u{ad}' | '\u{2000}'..='\u{200f}' | '\u{2018}'..='\u{201f}' | '\u{2028}'..='\u{202f}' | '\u{feff}')
 }
 
-/// Names a character so that a reader finds it, even if it is invisible.
+/// Describes a character so that the reader can find it, even if it is invisible.
 fn name(character: char) -> String {
     match character {
         '\r' => "a carriage return".into(),
@@ -290,8 +291,7 @@ fn name(character: char) -> String {
     }
 }
 
-/// Returns the text in quotes, on one line and of limited length, for an error. A text that can be a secret is
-/// not repeated.
+/// Quotes text for an error message, on one line and with limited length. Text that may be a secret is not echoed.
 pub fn quoted(text: &str) -> String {
     if can_be_secret(text) {
         return HIDDEN.into();

@@ -1,23 +1,20 @@
-//! The common part of all Plumeria connections, below any service: addresses ([`Endpoint`]), the
-//! first frames ([`Hello`], [`Welcome`]), TLS ([`Tls`]), and the encoding of messages
-//! ([`transport`]). [`route::Route`] finds the primary, and [`status::MemberStatus`] describes a
-//! member.
+//! The service-independent layer that all Plumeria connections share: addresses ([`Endpoint`]), the first frames
+//! ([`Hello`], [`Welcome`]), TLS ([`Tls`]), and message encoding ([`transport`]). [`route::Route`] finds the primary,
+//! and [`status::MemberStatus`] describes a member.
 //!
-//! One port of a server accepts messages from other members and requests of clients. The [`Role`] in
-//! the first frame tells them apart. A member never dials a client, so a firewall or NAT cannot block
-//! a revoke.
+//! A server accepts both messages from other members and client requests on a single port, and tells them apart by the
+//! [`Role`] in the first frame. A member never dials a client, so a firewall or NAT cannot block a revoke.
 //!
-//! The hello comes before tarpc gets the socket, because tarpc closes a connection silently at the
-//! first frame that it cannot decode. Version, cluster and member are compared in the hello, so
-//! that an error can name the difference.
+//! The hello is exchanged before tarpc gets the socket, because tarpc silently closes a connection on the first frame
+//! that it cannot decode. The hello compares version, cluster and member, so that an error can say what differs.
 //!
-//! After the welcome, each frame has a length (32 bits, big endian) and one message in the
-//! documented format of [postcard](https://postcard.jamesmunns.com/wire-format). A frame above
-//! [`MAX_FRAME_BYTES`] ends the connection. Message enums are append-only: the number of a variant
-//! is its position, and the two ends may have different revisions ([`REVISION`]).
+//! After the welcome, each frame consists of a length (32 bits, big endian) and one message in the documented
+//! [postcard](https://postcard.jamesmunns.com/wire-format) format. A frame larger than [`MAX_FRAME_BYTES`] closes the
+//! connection. Message enums are append-only, because a variant's number is its position and the two ends may have
+//! different revisions ([`REVISION`]).
 //!
-//! With [`Tls`], a port accepts only TLS. Both sides show their certificates before the hello. The
-//! listener checks whether the certificate fits the hello ([`Connection::has_certificate_for`]).
+//! With [`Tls`], a port accepts only TLS. Both sides present their certificates before the hello, and the listener
+//! checks that the caller's certificate matches its hello ([`Connection::has_certificate_for`]).
 //!
 //! # Limits
 //!
@@ -25,7 +22,7 @@
 //!   in a trusted network.
 //! - Certificates are checked when a connection is made. An open connection may outlive its
 //!   certificate, and there are no revocation lists.
-//! - Both ends must have the same [`VERSION`], and the listener at least [`REVISION_MIN`].
+//! - Both ends must use the same [`VERSION`], and the listener's revision must be at least [`REVISION_MIN`].
 //! - A listener waits [`HELLO_TIMEOUT`] for each message of the TLS handshake, so round trips must
 //!   be shorter.
 

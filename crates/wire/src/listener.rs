@@ -1,4 +1,4 @@
-//! Listening, on TCP or on a local socket.
+//! Listens on TCP or a local socket.
 
 use std::collections::HashSet;
 use std::fs;
@@ -17,9 +17,8 @@ use crate::connection::Socket;
 use crate::descriptors::high_copy;
 use crate::{Connection, Endpoint};
 
-/// Most connections that wait to be accepted. The system may have a lower limit. When a primary
-/// fails, all its clients reconnect at the same moment, and a client that finds no room tries again
-/// after a second.
+/// Size of the accept backlog, which the system may cap. When a primary fails, all its clients reconnect at once, and a
+/// client that finds the backlog full only retries after a second.
 const WAITING_MAX: i32 = 4096;
 
 /// The bound sockets of one endpoint.
@@ -31,21 +30,21 @@ pub struct Listener {
 #[derive(Debug)]
 enum Bound {
     Tcp {
-        /// One for each address. It is never empty.
+        /// One socket per address. Never empty.
         sockets: Vec<TcpListener>,
-        /// The sockets take turns at being asked first, so that a busy one cannot starve the others.
+        /// Rotates which socket is polled first, so that a busy one cannot starve the others.
         turn: AtomicUsize,
     },
     Unix(UnixListener),
 }
 
 impl Listener {
-    /// Binds the endpoint. For a host name, that is each of its addresses that belongs to this host. The file of a
-    /// local socket is replaced if no process listens on it.
+    /// Binds the endpoint. For a host name, binds each of its addresses that belongs to this host. A local socket's
+    /// file is replaced if nothing is listening on it.
     ///
     /// # Errors
-    /// The system's error: `AddrInUse` if another process listens there, `AlreadyExists` if the
-    /// path is a file that is not a socket.
+    /// Returns any I/O error: `AddrInUse` if another process is listening there, or `AlreadyExists` if the path is a
+    /// file other than a socket.
     pub async fn bind(endpoint: &Endpoint) -> io::Result<Self> {
         let socket = match endpoint {
             Endpoint::Tcp(name) => {
@@ -67,8 +66,8 @@ impl Listener {
         Ok(listener)
     }
 
-    /// Like [`Connection::close_first`]. Otherwise a killed process would still take connections
-    /// while the system closes those of its clients.
+    /// Like [`Connection::close_first`]. Without it, a killed process would keep accepting connections while the system
+    /// closes those of its clients.
     pub fn close_first(&mut self) {
         let Bound::Tcp { sockets, .. } = &mut self.socket else { return };
         for socket in sockets {
@@ -93,10 +92,10 @@ impl Listener {
         sockets.iter().filter_map(|socket| socket.local_addr().ok())
     }
 
-    /// Waits for the next connection. Its hello is not read yet.
+    /// Waits for the next connection, without reading its hello.
     ///
     /// # Errors
-    /// The system's error, for example if no file descriptor is left. The listener stays usable.
+    /// Returns any I/O error, for example when file descriptors run out. The listener remains usable.
     pub async fn accept(&self) -> io::Result<Connection> {
         Ok(Connection::plain(match &self.socket {
             Bound::Tcp { sockets, turn } => {
@@ -109,7 +108,7 @@ impl Listener {
     }
 }
 
-/// Binds those of the addresses that this host has, and fails if it has none.
+/// Binds the addresses that belong to this host, and fails if there are none.
 async fn bind_local(addresses: impl Iterator<Item = SocketAddr>) -> io::Result<Vec<TcpListener>> {
     let mut sockets = Vec::new();
     let mut seen = HashSet::new();
@@ -121,7 +120,7 @@ async fn bind_local(addresses: impl Iterator<Item = SocketAddr>) -> io::Result<V
         };
         SockRef::from(&socket).listen(WAITING_MAX)?;
         sockets.push(socket);
-        // The system would choose another port for each address.
+        // The system would pick a different port for each address.
         if address.port() == 0 {
             break;
         }

@@ -1,18 +1,17 @@
-//! Looks up the addresses of names and remembers them.
+//! Resolves host names and caches their addresses.
 //!
-//! The system waits 5 s for a silent name server before it asks the next one. A client can lose its
-//! locks within that time. So a caller waits only for a short time if an older answer is known, and
-//! then uses that answer. The look-up continues and serves later callers. If the name server says
-//! that a name does not exist, its old addresses are forgotten.
+//! The system waits 5 s for a silent name server before trying the next one, which is long enough for a client to lose
+//! its locks. So if an older answer is cached, a caller only waits briefly and then uses that answer, while the lookup
+//! continues for the benefit of later callers. If the name server says that a name does not exist, its old addresses
+//! are discarded.
 //!
-//! Each look-up has its own thread, because it cannot be cancelled. On a thread of the runtime, it
-//! would delay the end of the runtime.
+//! Each lookup runs on its own thread, because it cannot be cancelled and would delay the runtime's shutdown if it ran
+//! on a runtime thread.
 //!
 //! A name may have several addresses. The table also remembers which of them answered last, and
 //! which have failed.
 //!
-//! Each process has its own table, because a forked child would wait for ever for its parent's
-//! look-ups.
+//! Each process has its own table, because a forked child would wait forever for its parent's lookups.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -25,20 +24,18 @@ use tokio::sync::watch;
 
 use crate::per_process::{PerProcess, lock};
 
-/// Longest wait for the first answer about a name. The system asks the second name server after 5
-/// s.
+/// Timeout for the first answer about a name. The system tries the second name server after 5 s.
 const FIRST_ANSWER_MAX: Duration = Duration::from_secs(12);
-/// Time for which an answer is used without another look-up, unless a dial fails.
+/// How long an answer is reused without another lookup, unless a dial fails.
 const FRESH: Duration = Duration::from_secs(5);
-/// Most names that are remembered, and so most look-ups at the same time. A cluster has fewer
-/// members.
+/// Maximum number of cached names, and thus of concurrent lookups. A cluster has fewer members than this.
 const NAMES_MAX: usize = 64;
-/// Time for which an address that failed is dialled after the others.
+/// How long a failed address is moved to the end of the dial order.
 const AVOIDED: Duration = Duration::from_secs(10);
-/// Kind of the error if the name server fails only for the moment.
+/// Error kind for a temporary name server failure.
 const TEMPORARY: io::ErrorKind = io::ErrorKind::ResourceBusy;
 
-/// Returns the look-ups of this process.
+/// Returns this process's lookup table.
 pub(crate) fn of_this_process() -> &'static LookUps {
     static HOSTS: PerProcess<LookUps> = PerProcess::new();
     HOSTS.get(|| LookUps::new(ask_system))
@@ -58,7 +55,7 @@ fn ask_system(address: &str) -> io::Result<Vec<SocketAddr>> {
     found.map(|info| Ok(info?.sockaddr)).collect()
 }
 
-/// Which address of a name is dialled first.
+/// Which of a name's addresses to dial first.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Turn {
     /// The one that answered last.
@@ -67,7 +64,7 @@ pub(crate) enum Turn {
     Next,
 }
 
-/// Blocks until the addresses of `HOST:PORT` are known.
+/// Resolves `HOST:PORT`, blocking until its addresses are known.
 type Resolve = dyn Fn(&str) -> io::Result<Vec<SocketAddr>> + Send + Sync;
 
 type Resolved = Result<Vec<SocketAddr>, Arc<io::Error>>;
@@ -80,16 +77,16 @@ pub(crate) struct LookUps {
 struct Name {
     /// Addresses in the last successful answer.
     addresses: Vec<SocketAddr>,
-    /// Time of that answer. `None` after a dial to the addresses has failed.
+    /// When that answer arrived. `None` after a dial to these addresses has failed.
     resolved_at: Option<Instant>,
-    /// Start of the last look-up.
+    /// When the last lookup started.
     started_at: Instant,
-    /// Result of the last look-up. The sender lives as long as the look-up's thread.
+    /// Result of the last lookup. The sender lives as long as the lookup's thread.
     result: watch::Receiver<Option<Resolved>>,
     dials: Dials,
 }
 
-/// Results of the dials to a name.
+/// Results of recent dials to a name.
 #[derive(Default)]
 struct Dials {
     /// Address that answered last.
@@ -115,10 +112,10 @@ impl LookUps {
 
     /// Returns the addresses of `HOST:PORT`.
     ///
-    /// If older addresses are known, they are returned when the look-up has run for `timeout`, or fails temporarily.
-    /// Otherwise the wait lasts up to [`FIRST_ANSWER_MAX`].
+    /// If older addresses are cached, returns them once the lookup has run for `timeout` or fails temporarily.
+    /// Otherwise waits up to [`FIRST_ANSWER_MAX`].
     pub(crate) async fn find(&self, address: &str, timeout: Duration) -> io::Result<Vec<SocketAddr>> {
-        // An IP address needs no look-up.
+        // An IP address needs no lookup.
         if let Ok(address) = address.parse() {
             return Ok(vec![address]);
         }
@@ -132,12 +129,12 @@ impl LookUps {
             (name.addresses.clone(), name.started_at, name.result.clone())
         };
 
-        // An earlier caller may have started the look-up. The timeout counts from that start.
+        // An earlier caller may have started the lookup, and the timeout counts from then.
         let timeout = if known.is_empty() { FIRST_ANSWER_MAX } else { timeout };
         let left = timeout.saturating_sub(started_at.elapsed());
         let result = match tokio::time::timeout(left, result.wait_for(Option::is_some)).await {
             Ok(Ok(result)) => result.clone(),
-            // The timeout has passed, or the look-up's thread has ended without a result.
+            // The timeout has passed, or the lookup thread exited without a result.
             _ => None,
         };
 
@@ -145,7 +142,7 @@ impl LookUps {
             Some(Ok(addresses)) => Ok(addresses),
             // After a permanent error, such as a name that does not exist, the older addresses are invalid.
             Some(Err(error)) if known.is_empty() || !is_temporary(&error) => {
-                // All callers of this look-up share the error, and `io::Error` cannot be cloned.
+                // All callers of this lookup share the error, and `io::Error` cannot be cloned.
                 Err(io::Error::new(error.kind(), error.to_string()))
             }
             None if known.is_empty() => Err(io::Error::new(io::ErrorKind::TimedOut, "the DNS lookup timed out")),
@@ -159,7 +156,7 @@ impl LookUps {
         }
     }
 
-    /// Returns the entry of a name. It is fresh or is being looked up.
+    /// Returns the entry for a name, which is either fresh or being looked up.
     fn look_up<'a>(&self, names: &'a mut BTreeMap<String, Name>, address: &str) -> io::Result<&'a mut Name> {
         if !names.get(address).is_some_and(|name| name.is_fresh() || name.is_being_looked_up()) {
             make_room(names, address)?;
@@ -171,7 +168,7 @@ impl LookUps {
         Ok(names.get_mut(address).expect("a missing name was added"))
     }
 
-    /// Starts a look-up in its own thread.
+    /// Starts a lookup on its own thread.
     fn start(&self, address: &str) -> io::Result<watch::Receiver<Option<Resolved>>> {
         let (sender, receiver) = watch::channel(None);
         let names = Arc::clone(&self.names);
@@ -192,7 +189,7 @@ impl LookUps {
         Ok(receiver)
     }
 
-    /// Puts the addresses of a name into the order in which they are dialled.
+    /// Sorts a name's addresses into dial order.
     pub(crate) fn arrange(&self, name: &str, addresses: &mut [SocketAddr], turn: Turn) {
         let mut names = lock(&self.names);
         let Some(Name { dials, .. }) = names.get_mut(name) else { return };
@@ -203,7 +200,7 @@ impl LookUps {
         addresses.sort_by_key(|address| dials.failed.get(address).copied());
     }
 
-    /// Notes that a member answered at an address of the name.
+    /// Records that a member answered at one of the name's addresses.
     pub(crate) fn on_answer(&self, name: &str, address: SocketAddr) {
         if let Some(Name { dials, .. }) = lock(&self.names).get_mut(name) {
             dials.answered = Some(address);
@@ -211,7 +208,7 @@ impl LookUps {
         }
     }
 
-    /// Notes that a dial to an address of the name failed. The next dial looks the name up again.
+    /// Records that a dial to one of the name's addresses failed. The next dial resolves the name again.
     pub(crate) fn on_failure(&self, name: &str, address: SocketAddr) {
         if let Some(name) = lock(&self.names).get_mut(name) {
             name.resolved_at = None;
@@ -220,7 +217,7 @@ impl LookUps {
     }
 }
 
-/// Forgets the name with the oldest look-up if there is no room for another one.
+/// Evicts the name with the oldest lookup if there is no room for another one.
 fn make_room(names: &mut BTreeMap<String, Name>, address: &str) -> io::Result<()> {
     if names.len() < NAMES_MAX || names.contains_key(address) {
         return Ok(());
@@ -238,7 +235,7 @@ fn make_room(names: &mut BTreeMap<String, Name>, address: &str) -> io::Result<()
     Ok(())
 }
 
-/// Returns whether a look-up failed only for the moment.
+/// Returns whether a lookup failure is temporary.
 fn is_temporary(error: &io::Error) -> bool {
     error.raw_os_error().is_some() || error.kind() == TEMPORARY
 }

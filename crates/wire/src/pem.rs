@@ -1,9 +1,9 @@
 //! Certificates and private keys in PEM files.
 //!
-//! The parser accepts indented text, all kinds of line ends, comments in any encoding, and files
-//! that were joined without a line end between them. It never skips a damaged section. Otherwise
-//! the server would refuse all clients of the missing CA, and no error would name the file.
-//! `spec/pem.txt` has the samples on which all clients agree.
+//! The parser accepts indented text, any kind of line ending, comments in any encoding, and files that were
+//! concatenated without a newline between them. It never skips a damaged section, because the server would then reject
+//! all clients of the missing CA without any error pointing to the file. `spec/pem.txt` contains the samples on which
+//! all clients agree.
 
 use std::ops::Range;
 
@@ -20,13 +20,13 @@ const DASHES: &str = "-----";
 /// A part of a file between a BEGIN line and its END line.
 struct Section {
     label: String,
-    /// Number of the BEGIN line.
+    /// Line number of the BEGIN line.
     line: usize,
-    /// Without white space.
+    /// The body, with whitespace removed.
     body: String,
 }
 
-/// Returns all certificates of a file, each with the number of its first line.
+/// Returns all certificates in a file, each with the line number where it starts.
 pub(crate) fn certificates(bytes: Vec<u8>) -> Result<Vec<(usize, CertificateDer<'static>)>, String> {
     let sections = sections(bytes)?;
     if let Some(trusted) = sections.iter().find(|section| section.label == "TRUSTED CERTIFICATE") {
@@ -51,7 +51,7 @@ pub(crate) fn certificates(bytes: Vec<u8>) -> Result<Vec<(usize, CertificateDer<
     Ok(found)
 }
 
-/// Returns the first private key of a file.
+/// Returns the first private key in a file.
 pub(crate) fn private_key(bytes: Vec<u8>) -> Result<PrivateKeyDer<'static>, String> {
     let sections = sections(bytes)?;
     let Some(key) = sections.iter().find(|section| section.label.ends_with("PRIVATE KEY")) else {
@@ -68,12 +68,12 @@ pub(crate) fn private_key(bytes: Vec<u8>) -> Result<PrivateKeyDer<'static>, Stri
 }
 
 impl Section {
-    /// Returns the section in the standard layout, with this label, for the parser of rustls.
+    /// Returns the section in the standard layout, with this label, for the rustls parser.
     fn pem(&self, label: &str) -> String {
         format!("{BEGIN}{label}{DASHES}\n{}\n-----END {label}{DASHES}\n", self.body)
     }
 
-    /// Returns the error for a section that this parser refuses.
+    /// Returns the error for a section that this parser rejects.
     fn damaged(&self) -> String {
         let is_base_64 = |c: char| c.is_ascii_alphanumeric() || "+/=".contains(c);
         let problem = match find_character(&self.body, |c| !is_base_64(c)) {
@@ -91,11 +91,11 @@ fn sections(mut bytes: Vec<u8>) -> Result<Vec<Section>, String> {
     if matches!(bytes[..], [0x30, 0x80..=0xff, ..]) {
         return Err("the file is binary (DER or PKCS #12); convert it to PEM with openssl".into());
     }
-    // Without its zero bytes, a section in UTF-16 is ASCII, even if the rest of the file has another encoding.
+    // Dropping zero bytes turns a UTF-16 section into ASCII, even if the rest of the file has another encoding.
     bytes.retain(|byte| *byte != 0);
     // Invalid bytes matter only inside a section, which then counts as damaged.
     let text = String::from_utf8_lossy(&bytes);
-    // In secrets that come from JSON or a variable, a line end can be the two characters `\n`.
+    // In secrets that come from JSON or an environment variable, a newline can appear as the two characters `\n`.
     let text = text.replace("\\r", "").replace("\\n", "\n");
 
     let mut sections = Vec::new();
@@ -115,7 +115,7 @@ fn sections(mut bytes: Vec<u8>) -> Result<Vec<Section>, String> {
 fn section_at(text: &str, begin: usize) -> Result<(Section, usize), String> {
     let line = line_of(text.as_bytes(), begin);
 
-    // Errors repeat the label. Without its dashes, it would include the key of a file that has only one line.
+    // Errors echo the label. If its closing dashes are missing, the label of a one-line file would include the key.
     let (label, rest) = match text[begin + BEGIN.len()..].split_once(DASHES) {
         Some((label, rest)) if !label.contains('\n') && !can_be_secret(label) => (label, rest),
         _ => return Err(format!("line {line}: the BEGIN line does not end with '{DASHES}'")),
@@ -137,7 +137,7 @@ fn section_at(text: &str, begin: usize) -> Result<(Section, usize), String> {
     Ok((Section { label: label.to_owned(), line, body }, text.len() - rest.len()))
 }
 
-/// Refuses the remains of a section in a part of the text that belongs to none.
+/// Rejects fragments of a section in the text between sections.
 fn check_outside(text: &str, part: Range<usize>) -> Result<(), String> {
     let outside = &text[part.clone()];
     if let Some(at) = outside.find(END) {

@@ -1,7 +1,7 @@
 //! State that a forked child does not share with its parent.
 //!
-//! A child has only the thread that called `fork`. It would wait for ever for a mutex that another
-//! thread held at that moment. So each process makes its own copy of all mutable state in this crate.
+//! A child only inherits the thread that called `fork`, and would wait forever for a mutex that another thread held at
+//! that moment. Each process therefore creates its own copy of all mutable state in this crate.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -22,7 +22,7 @@ impl<T> PerProcess<T> {
         PerProcess(OnceBox::new())
     }
 
-    /// Returns the value of this process, after making it if there is none.
+    /// Returns this process's value, creating it if necessary.
     pub(crate) fn get(&self, make: impl Fn() -> T) -> &T {
         self.of_process(std::process::id(), make)
     }
@@ -41,7 +41,7 @@ impl<T> PerProcess<T> {
     }
 }
 
-/// Locks a standard mutex. Those of `parking_lot` share wait queues, which a fork copies.
+/// Locks a standard mutex. `parking_lot` mutexes are unsuitable because they share wait queues, which a fork copies.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -54,7 +54,7 @@ mod tests {
     fn a_forked_child_does_not_wait_for_a_mutex_of_its_ancestors() {
         let state = PerProcess::new();
         let mut held = Vec::new();
-        // The last process has the id of an ancestor that has ended.
+        // The last process reuses the id of an ancestor that has exited.
         for process in [1, 2, 3, 1] {
             let own = state.of_process(process, || Mutex::new(()));
             held.push(own.try_lock().expect("it is new"));

@@ -1,10 +1,10 @@
-//! Shares the thread that reads connections between clients.
+//! Shares the connection-reading thread fairly among clients.
 //!
-//! In each turn of the runtime, the connections of one client together read a limited number of
-//! bytes. So the other clients wait only for the work that these bytes cause, even if the client has
-//! many connections or all its requests are refused. The thread never idles because of this limit.
+//! In each turn of the runtime, all of a client's connections together may read a limited number of bytes. Other
+//! clients therefore only wait for the work that those bytes cause, even if the client has many connections or all its
+//! requests are rejected. The limit never leaves the thread idle.
 //!
-//! A connection pays after it has read, so a single request on an idle connection does not wait.
+//! A connection is charged after it reads, so a single request on an idle connection does not wait.
 
 use std::io;
 use std::pin::Pin;
@@ -16,24 +16,24 @@ use tokio::io::ReadBuf;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
-/// Cost of each read in addition to its bytes. It stands for the system calls.
+/// Fixed cost of each read on top of its bytes, to account for the system calls.
 const READ_BYTES: usize = 128;
 
-/// What a group of connections may read; see [`Connection::with_read_share`](crate::Connection::with_read_share).
+/// The read budget of a group of connections; see [`Connection::with_read_share`](crate::Connection::with_read_share).
 #[derive(Debug)]
 pub struct ReadShare {
     turn_bytes: AtomicUsize,
-    /// Bytes that are left until the next turn. The mutex serves the connections in order.
+    /// Bytes left until the next turn. The mutex serves the connections in order.
     credit_bytes: Mutex<usize>,
 }
 
 impl ReadShare {
-    /// Allows this number of bytes in each turn of the runtime.
+    /// Creates a budget of `turn_bytes` per turn of the runtime.
     pub fn new(turn_bytes: usize) -> Self {
         ReadShare { turn_bytes: turn_bytes.into(), credit_bytes: Mutex::new(turn_bytes) }
     }
 
-    /// Changes the number of bytes in each turn.
+    /// Changes the number of bytes per turn.
     pub fn set(&self, turn_bytes: usize) {
         self.turn_bytes.store(turn_bytes, Relaxed);
     }
@@ -42,8 +42,8 @@ impl ReadShare {
         self.turn_bytes.load(Relaxed).max(1)
     }
 
-    /// Returns a task to wait for if the credit is too small. As a task, the payment also ends if its
-    /// connection stops reading, and polling the connection again does not shorten it.
+    /// Returns a task to wait for if there is not enough credit. Because it is a task, the payment completes even if
+    /// its connection stops reading, and polling the connection again does not speed it up.
     fn pay(self: &Arc<Self>, bytes: usize) -> Option<JoinHandle<()>> {
         if let Ok(mut credit) = self.credit_bytes.try_lock()
             && *credit >= bytes
@@ -63,7 +63,7 @@ impl ReadShare {
     }
 }
 
-/// One connection of a group.
+/// One connection in a group.
 #[derive(Debug)]
 pub(crate) struct SharedReader {
     share: Arc<ReadShare>,
@@ -75,7 +75,7 @@ impl SharedReader {
         SharedReader { share, payment: None }
     }
 
-    /// Reads at most the bytes of one turn, after the previous read is paid for.
+    /// Reads at most one turn's worth of bytes, once the previous read is paid for.
     pub(crate) fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -83,7 +83,7 @@ impl SharedReader {
         read: impl FnOnce(&mut Context<'_>, &mut ReadBuf<'_>) -> Poll<io::Result<()>>,
     ) -> Poll<io::Result<()>> {
         if let Some(payment) = &mut self.payment {
-            // An error means that the runtime ends.
+            // An error means that the runtime is shutting down.
             drop(ready!(Pin::new(payment).poll(cx)));
             self.payment = None;
         }

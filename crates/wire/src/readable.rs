@@ -1,17 +1,17 @@
-//! Durations as messages show them.
+//! Formats durations for messages.
 
 use std::time::Duration;
 
 const DAY_S: u64 = 24 * 3600;
 
-/// Returns a duration in the form that messages use, such as "30 ms", "1.5 s", "2 min 30 s" or "366 days".
+/// Formats a duration for a message, such as "30 ms", "1.5 s", "2 min 30 s" or "366 days".
 ///
-/// It has at most one decimal or two units, so it is not exact.
+/// The result is approximate, with at most one decimal place or two units.
 pub fn readable(duration: Duration) -> String {
     if duration.is_zero() {
         return "0 s".to_owned();
     }
-    // Rounding comes first, so that 999.96 ms becomes "1 s" and not "1000 ms".
+    // Round first, so that 999.96 ms becomes "1 s" rather than "1000 ms".
     for (unit, unit_ns, limit) in
         [("ns", 1, 1000), ("µs", 1000, 1000), ("ms", 1_000_000, 1000), ("s", 1_000_000_000, 60)]
     {

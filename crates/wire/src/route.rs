@@ -1,47 +1,46 @@
-//! The search for the primary of a client that has one connection at a time: which server to try next, after which
-//! pause, and how long to wait for it. The lock client shares only the timeouts and the [`Failures`].
+//! How a client with one connection at a time finds the primary: which server to try next, after what pause, and how
+//! long to wait for it. The lock client only shares the timeouts and the [`Failures`].
 //!
-//! **Hints.** A server that is not primary names the one that it believes to be. The client follows
-//! at most three hints in a row. Otherwise two servers that name each other would hide the
-//! third.
+//! **Hints.** A server that is not the primary points to the one that it believes is. The client follows at most three
+//! hints in a row, since two servers that point to each other would otherwise hide the third.
 //!
-//! **Pauses.** The first round over all servers has no pauses. Each further round starts with a
-//! pause, which doubles each time up to 1 s. So clients do not overload a service that comes back.
+//! **Pauses.** The first round over all servers has no pauses. Each later round starts with a pause that doubles each
+//! time, up to 1 s, so that clients do not overload a recovering service.
 //!
-//! **Timeouts.** A dead host does not answer a dial. The client waits for it at most a fraction of
-//! the lease, so that it reaches the next server in time. After each round of such timeouts, one
-//! server gets a longer one, which doubles each time. So a client succeeds on a slow network, and
-//! still finds the primary within its lease if a minority stays silent after a long outage.
+//! **Timeouts.** A dead host does not answer a dial, so the client waits at most a fraction of the lease for it, in
+//! order to reach the next server in time. After each round of such timeouts, one server gets a longer timeout, which
+//! doubles each time. This lets a client succeed on a slow network, and still find the primary within its lease if a
+//! minority stays silent after a long outage.
 //!
-//! Servers that answer without being primary do not count as silent. During an election they answer
-//! many times in a short time. If they counted, the timeouts would soon reach the lease, and one dead
-//! host could use all of it.
+//! Servers that answer but are not the primary do not count as silent. During an election they answer many times in
+//! quick succession, so counting them would soon grow the timeouts to the length of the lease, and one dead host could
+//! use it all up.
 
 use std::fmt;
 use std::time::Duration;
 
 use crate::{DialError, Endpoint};
 
-/// Hints that are followed in a row, before the next server of the list.
+/// Maximum number of hints to follow in a row before moving on to the next server in the list.
 const HINTS_MAX: u32 = 3;
 /// Pause after the first round. It doubles with each further round.
 const PAUSE_MIN: Duration = Duration::from_millis(25);
-/// Longest pause, and so the longest time until a client finds a new primary.
+/// Maximum pause, which bounds how long a client takes to find a new primary.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Longest timeout of a first dial. Only silent servers and slow dials make it longer.
+/// Maximum timeout of a first dial. Only silent servers and slow dials increase it.
 pub const DIAL_TIMEOUT_MAX: Duration = Duration::from_secs(1);
-/// Longest timeout after silent rounds.
+/// Maximum timeout after silent rounds.
 const GROWN_TIMEOUT_MAX: Duration = Duration::from_secs(8);
-/// A timeout grows above [`DIAL_TIMEOUT_MAX`] only while this many fit into the lease. A session
-/// would not survive on a slower link.
+/// A timeout only grows beyond [`DIAL_TIMEOUT_MAX`] while this many dials still fit in the lease. A session would not
+/// survive on a slower link.
 const GROWN_DIALS_IN_LEASE: u32 = 3;
-/// Dials that fit into one lease. With more servers than this, each dial gets a smaller part of the
-/// lease.
+/// Number of dials that fit in one lease. With more servers than this, each dial gets a smaller share of the lease.
 const DIALS_IN_LEASE: usize = 5;
-/// Most servers whose last answers are stored for an error message.
+/// Maximum number of servers whose last responses are kept for an error message.
 const TRIED_MAX: usize = 16;
-/// Rounds in which every server must be outdated before the search is hopeless. One round is not enough, because an
-/// address can lead to another member each time. Their pauses add up to less than 1 s.
+/// Number of rounds in which every server must be outdated before the search is considered hopeless. One round is not
+/// enough, because an address can lead to a different member each time. The pauses of these rounds add up to less than
+/// 1 s.
 const OUTDATED_ROUNDS: usize = 6;
 
 /// A server's last response during the search for the primary.
@@ -97,12 +96,12 @@ impl fmt::Display for Tried {
 #[derive(Debug, Default)]
 pub struct Failures {
     latest: Vec<Tried>,
-    /// Number of the latest failures that all had the cause [`Cause::Outdated`].
+    /// Number of consecutive recent failures with the cause [`Cause::Outdated`].
     outdated_in_a_row: usize,
 }
 
 impl Failures {
-    /// Stores a failure in place of its server's previous one.
+    /// Records a failure, replacing the previous one for the same server.
     pub fn add(&mut self, tried: Tried) {
         self.outdated_in_a_row = if tried.cause == Cause::Outdated { self.outdated_in_a_row + 1 } else { 0 };
         self.latest.retain(|earlier| earlier.endpoint != tried.endpoint);
@@ -112,22 +111,22 @@ impl Failures {
         self.latest.push(tried);
     }
 
-    /// The failures, the oldest first.
+    /// The failures, oldest first.
     pub fn latest(&self) -> &[Tried] {
         &self.latest
     }
 
-    /// Whether only outdated members have answered for several rounds over this many servers, so that a longer search
+    /// Whether only outdated members have answered for several rounds over this many servers, so that searching longer
     /// would not help.
     pub fn are_all_outdated(&self, servers: usize) -> bool {
         self.outdated_in_a_row >= OUTDATED_ROUNDS * servers
     }
 }
 
-/// Returns the timeout of a dial for a session with this lease, after `silences` dials of its `servers` have timed out.
+/// Returns the dial timeout for a session with this lease, after `silences` dials to its `servers` have timed out.
 /// `least` is the time that a dial needs on this link.
 pub fn dial_timeout(lease: Duration, servers: usize, silences: usize, least: Duration) -> Duration {
-    // With n servers, every (n + 1)th silent dial has a long timeout. So each server gets it in turn.
+    // With n servers, every (n + 1)th silent dial gets the long timeout, so each server gets it in turn.
     let is_long = (silences + 1).is_multiple_of(servers + 1);
     let silent_rounds = if is_long { silences / servers.max(1) } else { 0 };
     let dials = u32::try_from(DIALS_IN_LEASE.max(servers + 2)).unwrap_or(u32::MAX);
@@ -143,9 +142,9 @@ pub struct Route {
     next: usize,
     hint: Option<Endpoint>,
     hints_followed: u32,
-    /// Number of servers that were tried since the last success, except those that a hint named.
+    /// Number of servers tried since the last success, not counting hinted ones.
     since_success: usize,
-    /// Dials since the last success that timed out.
+    /// Number of dials that have timed out since the last success.
     silences: usize,
     failures: Failures,
 }
@@ -164,7 +163,7 @@ impl Route {
         })
     }
 
-    /// Returns the server to try and the pause before it, which the caller shortens at random.
+    /// Returns the next server to try and the pause before it, which the caller shortens by a random amount.
     pub fn next_server(&mut self) -> (Endpoint, Duration) {
         // The hint is used up even if the client does not follow it.
         let hint = self.hint.take();
@@ -196,29 +195,29 @@ impl Route {
         dial_timeout(lease, self.endpoints.len(), self.silences, Duration::ZERO)
     }
 
-    /// A dial timed out. If the client leaves the server, it also calls [`Route::on_failure`].
+    /// Records that a dial timed out. If the client moves on from the server, it also calls [`Route::on_failure`].
     pub fn on_silence(&mut self) {
         self.silences += 1;
     }
 
-    /// A server could not be reached, or answered without being primary.
+    /// Records that a server could not be reached, or answered but is not the primary.
     pub fn on_failure(&mut self, endpoint: &Endpoint, answer: String, hint: Option<&str>) {
         self.on_tried(Tried::new(endpoint.clone(), answer), hint);
     }
 
     /// Like [`Route::on_failure`], with any cause.
     pub fn on_tried(&mut self, tried: Tried, hint: Option<&str>) {
-        // The text comes from a peer, so it may be no endpoint.
+        // The hint comes from a peer, so it may not be a valid endpoint.
         self.hint = hint.and_then(|hint| hint.parse().ok()).filter(|hint| *hint != tried.endpoint);
         self.failures.add(tried);
     }
 
-    /// Whether only outdated members have answered for several rounds, so that a longer search would not help.
+    /// Whether only outdated members have answered for several rounds, so that searching longer would not help.
     pub fn finds_only_outdated(&self) -> bool {
         self.failures.are_all_outdated(self.endpoints.len())
     }
 
-    /// A primary served a request.
+    /// Records that a primary served a request.
     pub fn on_success(&mut self) {
         self.since_success = 0;
         self.silences = 0;
@@ -226,7 +225,7 @@ impl Route {
         self.failures = Failures::default();
     }
 
-    /// Last answer of each server since the last success.
+    /// Each server's last response since the last success.
     pub fn tried(&self) -> &[Tried] {
         self.failures.latest()
     }

@@ -1,20 +1,20 @@
-//! Keeps secrets out of messages: no message repeats a setting that has the form of a secret.
+//! Keeps secrets out of messages: no message echoes a setting that looks like a secret.
 //!
-//! People put a key's text where its path belongs, or into the wrong variable, and errors end up in logs.
-//! `spec/secrets.txt` defines the forms. They decide only what a message shows, so a mistaken match costs little.
+//! People paste a key where its path belongs, or into the wrong variable, and errors end up in logs. `spec/secrets.txt`
+//! defines the patterns. They only affect what a message shows, so a false positive costs little.
 
 use std::path::Path;
 
-/// Stands for a text that a message must not repeat.
+/// Placeholder for text that a message must not echo.
 pub const HIDDEN: &str = "<not shown: it can be a secret>";
-/// In lower case.
+/// Substrings that indicate a secret, in lower case.
 const MARKERS: [&str; 3] = ["private key-----", "secret_access_key", "password="];
-/// Length of the shortest random text: 128 bits in hexadecimal digits.
+/// Minimum length of a random string: 128 bits in hexadecimal.
 const RANDOM_MIN_BYTES: usize = 32;
-/// Length of the shortest private key in base64, which is one of Ed25519.
+/// Length of the shortest private key in base64, which is an Ed25519 key.
 const KEY_MIN_BYTES: usize = 64;
 
-/// Whether the text has the form of a key, a token, a ticket or an address with a password.
+/// Whether the text looks like a key, a token, a ticket or an address with a password.
 pub fn can_be_secret(text: &str) -> bool {
     let lower_case = text.to_ascii_lowercase();
     let has_marker = MARKERS.iter().any(|marker| lower_case.contains(marker));
@@ -32,17 +32,17 @@ fn can_have_password(address: &str) -> bool {
     has_user || has_query
 }
 
-/// Splits a text at each character that is neither a dot nor part of an alphabet of base64.
+/// Splits text at every character that is neither a dot nor part of a base64 alphabet.
 fn words(text: &str) -> impl Iterator<Item = &str> {
     text.split(|c: char| !c.is_ascii_alphanumeric() && !"+/=_.-".contains(c))
 }
 
-/// Whether a word looks like random bytes in base64, and not like a long name or path.
+/// Whether a word looks like random bytes in base64, rather than a long name or path.
 fn is_random(word: &str) -> bool {
     if word.len() < RANDOM_MIN_BYTES {
         return false;
     }
-    // On average, two fifths of base64 are capitals. One fifth leaves room for chance.
+    // On average, two fifths of base64 characters are upper case. Requiring one fifth leaves room for chance.
     let has_many_capitals = 5 * word.bytes().filter(u8::is_ascii_uppercase).count() >= word.len();
     let has_mixed_case =
         word.as_bytes().windows(2).any(|pair| pair[0].is_ascii_lowercase() && pair[1].is_ascii_uppercase());
@@ -59,9 +59,9 @@ pub fn shown(text: &str) -> &str {
     if can_be_secret(text) { HIDDEN } else { text }
 }
 
-/// Hides the parts of a finished message that can be secrets, such as the values that a parser repeats.
-/// Parts are separated by `: `, `; ` and the quotes around a value. The last word before `: ` is also checked by
-/// itself, because it is the path in "cannot read PATH: CAUSE".
+/// Hides the parts of a finished message that may be secrets, such as values echoed by a parser. Parts are separated by
+/// `: `, `; ` and the quotes around a value. The last word before `: ` is also checked on its own, because it is the
+/// path in "cannot read PATH: CAUSE".
 pub fn hide_in(message: &str) -> String {
     const QUOTES: [char; 2] = ['\'', '`'];
     let mut result = String::new();
@@ -86,10 +86,10 @@ pub fn hide_in(message: &str) -> String {
     result
 }
 
-/// Checks the path of a file that must exist, before a message can repeat it.
+/// Checks the path of a file that must exist, before a message has a chance to echo it.
 ///
 /// # Errors
-/// There is no such file, and the path can be a secret.
+/// Fails if there is no such file and the path may be a secret.
 pub fn check_file(path: &Path) -> Result<(), &'static str> {
     if can_be_secret(&path.to_string_lossy()) && !path.exists() {
         return Err("there is no such file; pass the path of a file, not its content");
@@ -97,7 +97,7 @@ pub fn check_file(path: &Path) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Whether this is a key's text, and not the path of a file that is yet to be created.
+/// Whether this is the text of a key, rather than the path of a file that does not exist yet.
 pub(crate) fn is_key(path: &str) -> bool {
     // Base64 can contain slashes. The text counts as a path if its first component exists.
     let top = Path::new(path).ancestors().filter(|part| part.parent().is_some()).last();

@@ -1,4 +1,4 @@
-//! A member's report about itself and its cluster, for people and tools.
+//! A member's report about itself and its cluster, for operators and tools.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,11 +1,11 @@
 //! Dials that ask for particular members.
 //!
-//! A client with a single address cannot choose the member that it reaches. For a spare connection, it therefore names
-//! the members that it wants, and dials until it has them all. The member that it reaches answers such a connection
-//! itself, or declines it **before any cryptography**.
+//! A client with a single address cannot choose which member it reaches. To open spare connections, it therefore lists
+//! the members that it wants, and keeps dialling until it has them all. The member that it reaches either answers such
+//! a connection itself, or declines it **before any cryptography**.
 //!
-//! The set is in the `secret` of a client's hello, and with TLS also in the name of an application protocol (ALPN). It
-//! is not authenticated, because it only decides which member answers.
+//! The set is sent in the `secret` field of a client's hello, and with TLS also in an application protocol (ALPN) name.
+//! It is not authenticated, because it only decides which member answers.
 
 use std::io;
 
@@ -18,19 +18,20 @@ use tokio::time::timeout;
 use crate::connection::Socket;
 use crate::{Connection, HELLO_TIMEOUT, Hello, HelloError, Role, handshake};
 
-/// Start of the application protocol's name. The set follows in 16 hexadecimal digits.
+/// Prefix of the application protocol name. The set follows as 16 hexadecimal digits.
 const PROTOCOL_PREFIX: &str = "plumeria-wants-";
-/// A longer first message counts as one without a set. A ClientHello with post-quantum keys has about 2 KiB.
+/// A longer first message is treated as having no set. A ClientHello with post-quantum keys is about 2 KiB.
 const FIRST_MESSAGE_MAX_BYTES: usize = 8 << 10;
 /// A TLS record with the fatal alert `no_application_protocol`.
 const DECLINING_ALERT: [u8; 7] = [0x15, 3, 3, 0, 2, 2, 120];
 
-/// The members that a client wants, with one bit for each id modulo 64. It is not empty.
+/// The members that a client wants, with one bit per id modulo 64. Never empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wanted(u64);
 
 impl Wanted {
-    /// Whether this member may answer. If two ids share a bit, a client can get a member that it has already.
+    /// Whether this member may answer. If two ids share a bit, a client can reach a member that it is already connected
+    /// to.
     pub fn contains(self, member: u64) -> bool {
         self.0 & bit(member) != 0
     }
@@ -54,8 +55,8 @@ fn bit(member: u64) -> u64 {
 }
 
 impl Hello {
-    /// The hello of a spare connection to one of these members. Any other member declines the dial with
-    /// [`DialError::Refused`](crate::DialError::Refused), and so does one that is short of connections.
+    /// The hello for a spare connection to one of these members. Any other member declines the dial with
+    /// [`DialError::Refused`](crate::DialError::Refused), as does one that is short of connections.
     pub fn wanting(cluster: u128, members: impl IntoIterator<Item = u64>) -> Hello {
         let bits = members.into_iter().fold(0, |bits, member| bits | bit(member));
         Hello { role: Role::Client, cluster, sender: 0, secret: bits.into() }
@@ -68,10 +69,10 @@ impl Hello {
 
 impl Connection {
     /// Waits for the caller's first message on the listening side, and returns the members that it wants. The message
-    /// stays unread, for the handshake or for a relay. Those also report a message that is invalid or cut off.
+    /// is left unread for the handshake or a relay, which also report it if it is invalid or truncated.
     ///
     /// # Errors
-    /// The connection is broken, or the message is incomplete after [`HELLO_TIMEOUT`].
+    /// Fails if the connection is broken, or the message is still incomplete after [`HELLO_TIMEOUT`].
     pub async fn peek_wanted(&self) -> Result<Option<Wanted>, HelloError> {
         Ok(timeout(HELLO_TIMEOUT, self.socket().peek_wanted()).await.map_err(|_| HelloError::Timeout)??)
     }
@@ -120,7 +121,7 @@ impl Socket {
     }
 }
 
-/// What the bytes that have arrived so far contain.
+/// The result of parsing the bytes received so far.
 #[derive(Debug, PartialEq, Eq)]
 enum FirstMessage {
     /// More bytes would not change the result.

@@ -1,7 +1,7 @@
-//! Whether an empty member may join with its durability mode.
+//! Decides whether an empty member may join with its durability mode.
 //!
-//! **An empty member refuses a mode other than that of a serving primary, unless the operator names the primary's mode
-//! as the previous one.** A mix of modes tolerates fewer failures than the operator expects.
+//! **An empty member refuses to join with a different mode from the active primary's, unless the operator declares the
+//! primary's mode to be the previous one.** A mix of modes tolerates fewer failures than the operator expects.
 
 use rsm::Durability;
 

@@ -1,4 +1,4 @@
-//! The parts of the server that decide, without I/O, clocks or threads.
+//! The server's decision logic, free of I/O, clocks and threads.
 
 pub(crate) mod history;
 pub(crate) mod joining;

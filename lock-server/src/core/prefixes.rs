@@ -1,4 +1,4 @@
-//! A set of prefixes that quickly finds those that match a name.
+//! A set of prefixes that can quickly find those that match a name.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
@@ -39,7 +39,7 @@ impl<T> Prefixes<T> {
         self.longest(name).is_some()
     }
 
-    /// Visits the value of each prefix with which this name begins, the longest first.
+    /// Visits the value of each prefix that this name starts with, longest first.
     pub(crate) fn for_each_matching(&mut self, mut name: &str, mut visit: impl FnMut(&mut T)) {
         while let Some(prefix) = self.longest(name) {
             visit(self.0.get_mut(prefix).expect("it was just found"));
@@ -48,11 +48,11 @@ impl<T> Prefixes<T> {
         }
     }
 
-    /// The longest prefix with which this name begins.
+    /// The longest prefix that this name starts with.
     ///
-    /// The search takes the greatest key that is less than or equal to the name. If this key is a
-    /// prefix of the name, it is the longest one. Otherwise, every prefix of the name in the set is
-    /// also a prefix of this key. So the search continues with the common beginning of both.
+    /// The search takes the greatest key that is less than or equal to the name. If that key is a prefix of the name,
+    /// it is the longest one. Otherwise, every prefix of the name in the set is also a prefix of that key, so the
+    /// search continues with the common prefix of the two.
     fn longest<'a>(&self, mut name: &'a str) -> Option<&'a str> {
         loop {
             let (prefix, _) = self.0.range::<str, _>((Unbounded, Included(name))).next_back()?;

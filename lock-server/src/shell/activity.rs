@@ -1,4 +1,4 @@
-//! What the lock table of this member holds, for people and tools.
+//! A summary of this member's lock table, for operators and tools.
 
 use std::time::Duration;
 
@@ -7,10 +7,10 @@ use rsm::Handle;
 
 use crate::shell::application::LockApplication;
 
-/// Longest time for which a request for the activity waits for the replica thread.
+/// How long an activity request waits for the replica thread.
 const VISIT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// What the lock table holds. `None` on a witness, and if the replica thread is too busy to answer.
+/// Summarises the lock table. `None` on a witness, or if the replica thread is too busy to answer.
 pub(crate) async fn activity(handle: &Handle) -> Option<Activity> {
     let visit = handle.visit(|application: &mut LockApplication| {
         let machine = application.machine();

@@ -1,9 +1,9 @@
-//! Compares a member's configured address with the one in the view, which only an operator changes.
+//! Compares a member's configured address with the one in the view, which only an operator can change.
 
 use rsm::{Handle, MemberId, Status};
 use wire::Endpoint;
 
-/// Warns if the cluster knows this member at another address than its member list.
+/// Warns if the cluster knows this member by a different address than the one in its member list.
 pub(crate) async fn warn_if_moved(handle: Handle, configured: Endpoint, listen: Endpoint) {
     let member = handle.member();
     let known = |status: &Status| {

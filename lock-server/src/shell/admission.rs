@@ -1,4 +1,4 @@
-//! Why a primary that serves opens no sessions, for its status and its metrics.
+//! Why an active primary is not opening sessions, for its status and metrics.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,12 +10,12 @@ use crate::shell::application::Pulse;
 use crate::shell::edge::limits::seats::Seats;
 use crate::shell::old_members::OldMembers;
 
-/// A reason for which the primary refuses new sessions.
+/// A reason why the primary is rejecting new sessions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Obstacle {
     /// The cluster was restored, and the old one could still have a majority.
     OldMembers(OldMembers),
-    /// The cluster was restored, and leases of the old cluster can last for this time.
+    /// The cluster was restored, and the old cluster's leases may last this much longer.
     Restore(Duration),
     LogFull,
     SessionLimit,
@@ -23,10 +23,10 @@ pub(crate) enum Obstacle {
 }
 
 impl Obstacle {
-    /// Values of the label `reason`.
+    /// Values of the `reason` label.
     pub(crate) const LABELS: [&str; 4] = ["restore", "log_full", "session_limit", "connection_limit"];
 
-    /// Returns `None` if this member opens sessions, or does not serve as primary.
+    /// Returns `None` if this member is opening sessions, or is not the active primary.
     pub(crate) fn find(pulse: &Pulse, status: &Status, seats: &Seats) -> Option<Obstacle> {
         pulse.serving?;
         let log_full = (!status.has_room()).then_some(Obstacle::LogFull);

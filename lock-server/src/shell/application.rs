@@ -1,9 +1,8 @@
 //! Runs the lock machine in rsm, and passes its effects to the revoker, the retryer and the ticker.
 //!
-//! Why it is right: the replica thread calls this code between two steps, and this code never
-//! waits. If a queue is full, effects are dropped and a flag is set. The thread that reads the flag
-//! derives the effects again from the state. The ticker needs only the latest value of [`Pulse`],
-//! which cannot be lost.
+//! Why this is safe: the replica thread calls this code between two steps, and this code never blocks. If a queue is
+//! full, effects are dropped and a flag is set, and the thread that reads the flag rederives them from the state. The
+//! ticker only needs the latest [`Pulse`], which cannot be lost.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
@@ -29,13 +28,13 @@ pub struct LockApplication {
     outlets: Outlets,
     settings: LockSettings,
     pub(crate) bootstrap: BootstrapPolicy,
-    /// Whether the log has said that the setting `tokens` has no effect.
+    /// Whether we have already logged that the `tokens` setting has no effect.
     has_warned_of_tokens: bool,
     /// See [`StateMachine::unknown_op`].
     unknown_op: Option<u64>,
-    /// Number of times that this member began to serve.
+    /// Number of times this member has become the active primary.
     terms: u64,
-    /// Whether the executed ops can be older than this process.
+    /// Whether the ops being executed may predate this process.
     is_replaying: bool,
     /// `None` if the history is off.
     recording: Option<Recording>,
@@ -45,15 +44,15 @@ pub struct LockApplication {
 /// What the ticker and the edge need to know without a visit to the replica thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Pulse {
-    /// Present while this member serves as primary.
+    /// Set while this member is the active primary.
     pub(crate) serving: Option<Serving>,
-    /// The shortest lease of all sessions; `None` without sessions.
+    /// The shortest lease of any session. `None` if there are no sessions.
     pub(crate) shortest_lease: Option<Duration>,
     /// Whether a sweep op has something to do.
     pub(crate) needs_sweep: bool,
     /// Service time until a restored cluster opens sessions.
     pub(crate) restore_wait: Option<Duration>,
-    /// Whether the limit on sessions is reached.
+    /// Whether the session limit has been reached.
     pub(crate) is_at_session_limit: bool,
     /// See [`lock_protocol::Load::is_crowded`].
     pub(crate) is_near_lock_limit: bool,
@@ -61,16 +60,16 @@ pub(crate) struct Pulse {
     pub(crate) revision: u32,
 }
 
-/// A period in which this member serves.
+/// A period during which this member is the active primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Serving {
     /// When the barrier was executed. Service time counts from here.
     pub(crate) since: RawTime,
     /// Number of the period.
     pub(crate) term: u64,
-    /// Number of sessions at its beginning.
+    /// Number of sessions when it began.
     pub(crate) sessions: usize,
-    /// Last op at its beginning. The sessions of that time have no greater id.
+    /// Last op when it began. No session from that time has a higher id.
     pub(crate) op: u64,
 }
 
@@ -86,7 +85,7 @@ pub(crate) struct Outlets {
 }
 
 impl LockApplication {
-    /// An empty machine.
+    /// Creates the application with an empty machine.
     pub(crate) fn new(settings: LockSettings, bootstrap: BootstrapPolicy, outlets: Outlets) -> Self {
         let mut machine = Machine::default();
         let recording = outlets.history.record(&mut machine);
@@ -125,7 +124,7 @@ impl LockApplication {
         level
     }
 
-    /// Whether the cluster has counter tokens, although this member's settings allow clock tokens.
+    /// Whether the cluster uses counter tokens even though this member's settings allow clock tokens.
     pub(crate) fn can_upgrade(&self) -> bool {
         self.settings.wants_clock_tokens() && !self.machine.has_clock_tokens()
     }
@@ -140,17 +139,17 @@ impl LockApplication {
         self.outlets.watches.list(&mut self.machine, listing)
     }
 
-    /// Number of times that this member began to serve as primary.
+    /// Number of times this member has become the active primary.
     pub(crate) fn terms(&self) -> u64 {
         self.terms
     }
 
-    /// Whether the machine's statistics can include events from before the start of this process.
+    /// Whether the machine's statistics may include events from before this process started.
     pub(crate) fn is_replaying(&self) -> bool {
         self.is_replaying
     }
 
-    /// Counts all further ops as new events. `was_old` is false if the ops so far were new, too.
+    /// Counts all further ops as new events. `was_old` is false if the ops so far were new too.
     pub(crate) fn end_replay(&mut self, was_old: bool) {
         if std::mem::take(&mut self.is_replaying) && was_old {
             self.machine.reset_counters();
@@ -161,8 +160,8 @@ impl LockApplication {
         self.recording.as_ref()
     }
 
-    /// Passes the ended uses to the history, and looks for an outage. `is_following` says whether this member
-    /// keeps up with a primary, and `is_in_contact` is [`rsm::Handle::is_in_contact`].
+    /// Passes finished holds, waits and runs to the history, and checks for an outage. `is_following` says whether this
+    /// member is keeping up with a primary, and `is_in_contact` is [`rsm::Handle::is_in_contact`].
     pub(crate) fn sample_history(&mut self, is_following: bool, is_in_contact: bool) {
         let role = match is_following {
             _ if self.outlets.pulse.borrow().serving.is_some() => ObservedRole::Primary,
@@ -172,7 +171,7 @@ impl LockApplication {
         if let Some(recording) = &mut self.recording {
             recording.sample(&mut self.machine, role);
         }
-        // After pauses, a member keeps its role for the first seconds of an outage. They must count, too.
+        // After pauses, a member keeps its role for the first few seconds of an outage, and those must count too.
         self.outages.sample(&self.machine, if is_in_contact { role } else { ObservedRole::Behind });
     }
 
@@ -267,7 +266,7 @@ impl Application for LockApplication {
     }
 
     fn revision_of_command(&self, command: &[u8]) -> u32 {
-        // No op can raise this state, so a current cluster decodes nothing here.
+        // No op can raise this state any further, so an up-to-date cluster decodes nothing here.
         if self.machine.needed_revision() == level::HIGHEST {
             return level::HIGHEST;
         }
@@ -323,7 +322,7 @@ impl Application for LockApplication {
     }
 
     fn stopped_serving(&mut self) {
-        // It may have lost its majority seconds ago, so this moment must not count as served.
+        // It may have lost its majority seconds ago, so the cluster must not count as active at this moment.
         self.sample_history(false, false);
         self.machine.set_serving(false);
         tracing::info!("stopped serving");

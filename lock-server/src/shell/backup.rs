@@ -1,9 +1,8 @@
 //! Backups: a snapshot of the state that a client fetches part by part.
 //!
-//! The snapshot contains the state after one committed op and never changes, so its parts fit
-//! together while the member continues to serve. A member holds one such snapshot at a time. Its
-//! place is free when the last part is fetched, when the connection that began the backup closes,
-//! or when the client is silent for [`IDLE_MAX`].
+//! The snapshot captures the state after one committed op and never changes, so its parts stay consistent while the
+//! member keeps serving. A member holds one such snapshot at a time, and drops it when the last part is fetched, the
+//! connection that began the backup closes, or the client is silent for [`IDLE_MAX`].
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -14,9 +13,9 @@ use parking_lot::Mutex;
 use rsm::{Handle, SnapshotImage, View};
 use tokio::time::Instant;
 
-/// Longest pause between two requests of a client. After it, another client may start a backup.
+/// Maximum pause between a client's requests. After that, another client may start a backup.
 const IDLE_MAX: Duration = Duration::from_secs(20);
-/// Pause between two checks of whether the member's state is up to date.
+/// Interval between checks of whether the member's state is up to date.
 const AGE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) struct Backups {
@@ -24,7 +23,7 @@ pub(crate) struct Backups {
     /// Name of the cluster.
     name: String,
     current: Mutex<Backup>,
-    /// Last time at which the state was up to date, in µs since 1970. 0 if it has not been since the start.
+    /// When the state was last up to date, in µs since 1970. 0 if it has not been since startup.
     up_to_date_us: Arc<AtomicU64>,
 }
 
@@ -43,7 +42,7 @@ enum Backup {
     },
 }
 
-/// Frees the place of a snapshot that could not be taken.
+/// Frees the backup slot if the snapshot could not be taken.
 struct Place<'a>(&'a Backups);
 
 impl Drop for Place<'_> {
@@ -60,7 +59,7 @@ impl Backups {
         Backups { handle, name, current: Mutex::default(), up_to_date_us: Arc::default() }
     }
 
-    /// Returns the task that lets a backup state its age after the member has lost its majority.
+    /// Returns the task that lets a backup report its age after the member has lost its majority.
     pub(crate) fn follow_age(&self) -> impl Future<Output = ()> + use<> {
         let handle = self.handle.clone();
         let up_to_date_us = Arc::clone(&self.up_to_date_us);
@@ -153,7 +152,7 @@ impl Backups {
         Ok(part)
     }
 
-    /// Drops the snapshot of this op when its client has left or is silent.
+    /// Drops the snapshot of this op when its client disconnects or goes silent.
     async fn free_when_idle(self: Arc<Self>, begun: u64) {
         loop {
             let until = match &*self.current.lock() {
@@ -189,7 +188,7 @@ pub(crate) fn read_file(file: &[u8]) -> Result<(BackupHeader, Option<View>, &[u8
     }
 }
 
-/// Notes the time if the member's state is up to date, and returns the last noted time.
+/// Records the current time if the member's state is up to date, and returns the last recorded time.
 fn last_up_to_date_us(handle: &Handle, noted_us: &AtomicU64) -> u64 {
     let status = handle.status();
     if status.serving && (status.is_primary || handle.has_caught_up()) {

@@ -1,4 +1,4 @@
-//! Something that this member knows about each session, and forgets when the session has ended.
+//! Per-session data that this member keeps until the session ends.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -10,13 +10,13 @@ use rsm::Handle;
 
 use crate::shell::application::LockApplication;
 
-/// Number of bindings at which ended sessions are searched for the first time. After that, each
-/// search follows when the number has doubled since the last one.
+/// Number of bindings that triggers the first search for ended sessions. After that, a search runs whenever the number
+/// has doubled since the last one.
 const SEARCH_MIN: usize = 1024;
-/// Sessions looked up in one visit to the replica thread: less than a millisecond of its time.
+/// Number of sessions looked up in one visit to the replica thread, which takes less than a millisecond.
 const SEARCH_STEP: usize = 1000;
 
-/// A value for each of some sessions. Clones share the values.
+/// A map from sessions to values. Clones share the values.
 #[derive(Debug)]
 pub(crate) struct Bindings<T>(Arc<Mutex<Bound<T>>>);
 
@@ -44,8 +44,7 @@ impl<T: Send + 'static> Bindings<T> {
         MutexGuard::map(self.0.lock(), |bound| &mut bound.values)
     }
 
-    /// Starts a task that removes the bindings of ended sessions, if that is due. Call it after you
-    /// have added some.
+    /// Starts a task that removes the bindings of ended sessions, if one is due. Call it after adding bindings.
     pub(crate) fn tidy(&self, handle: &Handle) {
         if self.is_search_due() {
             drop(tokio::spawn(self.clone().forget_ended(handle.clone())));

@@ -1,8 +1,8 @@
-//! Passes the calls of the revoker and the retryer to the mailbox of a session's connection.
+//! Delivers calls from the revoker and the retryer to the mailbox of a session's connection.
 //!
-//! Why it is right: this code decides nothing, and no thread waits for a client. The end of each call
-//! is reported to the caller. The callers make at most one call per client at a time, so a client
-//! that does not fetch its notices costs one pending call.
+//! Why this is safe: this code makes no decisions, and no thread waits for a client. The completion of each call is
+//! reported to the caller. Callers make at most one call per client at a time, so a client that does not fetch its
+//! notices costs one pending call.
 
 use std::sync::{Arc, Weak};
 
@@ -13,11 +13,11 @@ use crate::shell::bindings::Bindings;
 use crate::shell::mailbox::Mailbox;
 use crate::shell::metrics::{Callback, Counters};
 
-/// The way to each session's client.
+/// The route to each session's client.
 #[derive(Debug)]
 pub(crate) struct Callbacks {
     ways: Bindings<Way>,
-    /// Changes when this member stops serving.
+    /// Changes when this member stops being the active primary.
     stops: watch::Sender<()>,
     counters: Arc<Counters>,
 }
@@ -44,10 +44,10 @@ impl Callbacks {
         self.ways.tidy(handle);
     }
 
-    /// Wakes all calls that wait for notices, so that the clients look for the new primary.
+    /// Wakes all calls that are waiting for notices, so that the clients look for the new primary.
     ///
-    /// If this member stays the primary, the clients stay too, but notices of grants may be lost. An empty
-    /// list of notices makes a session check its waits before its next renewal (L11).
+    /// If this member stays primary, the clients stay too, but grant notices may have been lost. An empty list of
+    /// notices makes a session check its waits before its next renewal (L11).
     pub(crate) fn on_stopped_serving(&self) {
         for (&session, way) in self.ways.lock().iter() {
             if way.renews_rarely
@@ -59,7 +59,7 @@ impl Callbacks {
         self.stops.send_replace(());
     }
 
-    /// Changes when this member stops serving.
+    /// Changes when this member stops being the active primary.
     pub(crate) fn stops(&self) -> watch::Receiver<()> {
         self.stops.subscribe()
     }
@@ -69,8 +69,8 @@ impl Callbacks {
         self.ways.lock().get(&session)?.mailbox.upgrade()
     }
 
-    /// Calls the client. At the end of the call, `ended` receives whether the client has
-    /// fetched the notices. Returns false, and does nothing, if the session has no connection.
+    /// Calls the client. When the call completes, `ended` receives whether the client fetched the notices. Returns
+    /// false and does nothing if the session has no connection.
     pub(crate) fn notify(
         &self,
         session: SessionId,

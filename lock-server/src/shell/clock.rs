@@ -1,7 +1,7 @@
-//! The clock that measures service time. It is the server's only code that depends on the operating system.
+//! The clock that measures service time. This is the server's only OS-specific code.
 //!
-//! Time daemons do not adjust this clock, so service time never runs faster than the hardware's clock. It stands still
-//! while the machine sleeps. That only delays the end of a lease, because the clocks of the clients count sleep.
+//! Time daemons do not adjust this clock, so service time never runs faster than the hardware clock. It stops while the
+//! host is suspended, which only delays lease expiry, because the clients' clocks do count suspended time.
 
 use std::time::Duration;
 

@@ -1,20 +1,20 @@
-//! The thread of the revoker or of the retryer.
+//! The thread that runs the revoker or the retryer.
 
 use std::time::{Duration, Instant};
 
 use crate::shell::outlet::Inlet;
 
-/// The longest sleep.
+/// Maximum time to sleep.
 const IDLE: Duration = Duration::from_secs(1);
-/// Most events that are taken before the next action.
+/// Maximum number of events handled before the next action.
 const EVENTS_AT_ONCE: usize = 256;
 
-/// The revoker or the retryer. Times count from the start of the thread.
+/// The revoker or the retryer. Times are measured from the start of the thread.
 pub(crate) trait Duty {
     type Event;
 
     fn on_event(&mut self, now: Duration, event: Self::Event);
-    /// The queue was full, and events were lost.
+    /// Called when the queue was full and events were lost.
     fn on_lost(&mut self, now: Duration);
     /// Does the next thing that is due, and may wait for it. Returns `false` if nothing was due.
     fn act(&mut self, now: Duration) -> bool;
@@ -22,7 +22,7 @@ pub(crate) trait Duty {
     fn due(&self) -> Option<Duration>;
 }
 
-/// Handles the events of the queue and all that is due, until the queue is ended.
+/// Handles queued events and whatever is due, until the queue is closed.
 pub(crate) fn run<D: Duty>(mut duty: D, inlet: &Inlet<D::Event>) {
     let start = Instant::now();
     loop {

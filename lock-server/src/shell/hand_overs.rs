@@ -1,13 +1,13 @@
-//! When a primary hands over by itself.
+//! When a primary hands over on its own.
 //!
-//! - The clocks of a majority agree on another time than its own. Its decisions use their time already. But its
-//!   history and its checks of certificates do not.
-//! - Its setting `preferred-primaries` names only other members, and one of them keeps up.
+//! - A majority of the clocks agree on a time that differs from its own. Its decisions already use their time, but its
+//!   history and its certificate checks do not.
+//! - Its `preferred-primaries` setting lists only other members, and one of them is keeping up.
 //!
-//! **The hand-overs cannot loop.** The successor of a wrong clock belongs to that majority, and a preferred member
-//! with a wrong clock is skipped. So is any member that reports a full disk, because it would hand over when its log
-//! is full. So each successor stays. For inexact measurements, members that keep failing and lists that differ, the
-//! pause doubles after each attempt of this process.
+//! **Handovers cannot loop.** The successor of a member with a wrong clock belongs to that majority, and a preferred
+//! member with a wrong clock is skipped. So is any member that reports a full disk, because it would hand over once its
+//! log is full. Each successor therefore stays primary. To cope with inexact measurements, members that keep failing
+//! and lists that differ, the pause doubles after each attempt by this process.
 
 use std::time::Duration;
 
@@ -18,23 +18,23 @@ use wire::Tls;
 use crate::shell::options::preferred::PreferredPrimaries;
 use crate::shell::probe::probe;
 
-/// Longest wait for the status of a possible successor. It needs four round trips, also to another region.
+/// Timeout for fetching a possible successor's status, which takes four round trips, possibly to another region.
 const PROBE_MAX: Duration = Duration::from_secs(2);
-/// Time between two checks.
+/// Interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of successive checks that must ask for a hand-over. Time daemons step the clocks of several
-/// hosts at different moments, and a member can fail again right after its start.
+/// Number of consecutive checks that must call for a handover. Time daemons step the clocks of different hosts at
+/// different moments, and a member can fail again right after it starts.
 const CHECKS_MIN: u32 = 5;
-/// Number of checks that are skipped after the first attempt.
+/// Number of checks skipped after the first attempt.
 const FIRST_PAUSE_CHECKS: u64 = 60;
-/// After a pause and this many checks without a successor, the next pause is the first one again.
+/// After a pause and this many checks without a successor, the pause is reset to its initial length.
 const CALM_CHECKS: u64 = 3600;
 
 /// Runs until the task is dropped.
 pub(crate) async fn hand_over_when_due(handle: Handle, preferred: PreferredPrimaries, tls: Option<Tls>) {
     let mut timer = Timer::default();
     loop {
-        // A member keeps up if it has all that was committed one check earlier.
+        // A member is keeping up if it has everything that was committed one check earlier.
         let needed_op = handle.status().commit_op;
         tokio::time::sleep(CHECK_INTERVAL).await;
         let clocks = handle.compare_clocks();
@@ -50,7 +50,7 @@ pub(crate) async fn hand_over_when_due(handle: Handle, preferred: PreferredPrima
     }
 }
 
-/// The members to which this one should hand over, the best one first. A member keeps up if it has `needed_op`.
+/// The members that this one should hand over to, best first. A member is keeping up if it has `needed_op`.
 fn candidates(
     handle: &Handle,
     preferred: &PreferredPrimaries,
@@ -60,8 +60,8 @@ fn candidates(
     let status = handle.status();
     let Some(view) = &status.view else { return Vec::new() };
 
-    // A primary hands over if its clock is wrong, or if it is not a preferred primary. The comparison of clocks names a
-    // successor only if the own clock is wrong.
+    // A primary hands over if its clock is wrong, or if it is not a preferred primary. The clock comparison only
+    // suggests a successor if our own clock is wrong.
     let clock_successor = clocks.and_then(|clocks| clocks.successor);
     let is_unpreferred_primary = status.is_primary && status.serving && !preferred.contains(handle.member());
 
@@ -77,7 +77,7 @@ fn candidates(
         }
     }
 
-    // `false` sorts first. So preferred members come before the others, and `clock_successor` leads its group.
+    // `false` sorts first, so preferred members come before the others, and `clock_successor` leads its group.
     candidates.sort_by_key(|slot| (!preferred.contains(slot.member), Some(slot.member) != clock_successor));
     candidates
 }
@@ -91,8 +91,8 @@ fn can_be_primary(slot: &Slot, handle: &Handle, clocks: Option<&ClockComparison>
         && !clocks.is_some_and(|clocks| clocks.differs(member))
 }
 
-/// The first member that reports no full disk. No answer is needed, because a wrong clock can prevent a new
-/// connection with TLS.
+/// The first member that does not report a full disk. It does not have to answer, because a wrong clock can prevent a
+/// new TLS connection.
 async fn first_with_room(candidates: Vec<Slot>, tls: Option<&Tls>) -> Option<MemberId> {
     for slot in candidates {
         let report = async { probe(&slot.address.parse().ok()?, tls, PROBE_MAX).await };
@@ -103,20 +103,20 @@ async fn first_with_room(candidates: Vec<Slot>, tls: Option<&Tls>) -> Option<Mem
     None
 }
 
-/// Decides when to hand over. It counts time in checks, so a pause of the process does not count.
+/// Decides when to hand over. It measures time in checks, so time during which the process is paused does not count.
 #[derive(Default)]
 struct Timer {
-    /// Number of successive checks with a successor.
+    /// Number of consecutive checks with a successor.
     wanted: u32,
     attempts: u32,
     /// Number of checks until the next attempt is allowed.
     pause: u64,
-    /// Number of successive checks without a successor since the end of the pause.
+    /// Number of consecutive checks without a successor since the pause ended.
     calm: u64,
 }
 
 impl Timer {
-    /// Takes the successor that a check has found, if any. Returns it if the hand-over is due.
+    /// Takes the successor that a check found, if any, and returns it if the handover is due.
     fn on_check(&mut self, successor: Option<MemberId>) -> Option<MemberId> {
         self.wanted = if successor.is_some() { self.wanted.saturating_add(1) } else { 0 };
         self.pause = self.pause.saturating_sub(1);

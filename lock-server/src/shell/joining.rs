@@ -13,7 +13,7 @@ use crate::shell::edge::access::Access;
 use crate::shell::options::settings::Admission;
 use crate::shell::probe::{PROBE_MAX, level, probe};
 
-/// Returns an error if this member belongs to no cluster yet, and must not join with its settings.
+/// Fails if this member does not belong to a cluster yet, and must not join with its settings.
 pub(crate) async fn check_settings(node: &NodeSettings, admission: &Admission) -> Result<(), StartError> {
     if rsm::stored_view(&node.data_dir).is_some() {
         return Ok(());
@@ -60,7 +60,7 @@ fn others(node: &NodeSettings) -> impl Iterator<Item = &Endpoint> {
     node.members.iter().filter(|(member, ..)| *member != node.member).map(|(_, endpoint, _)| endpoint)
 }
 
-/// The mode of the serving primary that is at this address, or that the member there follows.
+/// The mode of the active primary at this address, or of the one that the member there follows.
 async fn mode_of_primary(node: &NodeSettings, endpoint: &Endpoint) -> Option<Durability> {
     let ask = async |endpoint: &Endpoint| {
         let (status, name) = probe(endpoint, node.tls.as_ref(), PROBE_MAX).await?;
@@ -68,7 +68,7 @@ async fn mode_of_primary(node: &NodeSettings, endpoint: &Endpoint) -> Option<Dur
     };
     let mut status = ask(endpoint).await?;
     if status.role != Role::Primary {
-        // The configuration can lack a primary that was added later.
+        // The configuration may be missing a primary that was added later.
         let view = status.view?;
         status = ask(&view.members.iter().find(|member| member.id == view.primary)?.address.parse().ok()?).await?;
     }

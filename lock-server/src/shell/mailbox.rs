@@ -1,9 +1,9 @@
-//! The notices and questions that wait for one connection, until its client fetches them.
+//! The notices and questions queued for one connection, until its client fetches them.
 //!
-//! Why its size is limited: the revoker and the retryer each make at most one call to a session at a
-//! time, and a call ends when it is fetched or [`CALL_TIMEOUT`] has passed.
+//! Why its size is bounded: the revoker and the retryer each make at most one call to a session at a time, and a call
+//! completes when it is fetched or [`CALL_TIMEOUT`] has passed.
 //!
-//! Here, a *call* is one batch of notices from the revoker or the retryer to one session. It waits as a [`Letter`].
+//! Here, a *call* is one batch of notices from the revoker or the retryer to one session. It is queued as a [`Letter`].
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -15,17 +15,17 @@ use tokio::sync::{Notify, mpsc};
 
 use crate::core::primary::{CALL_TIMEOUT, Questions};
 
-/// Receives whether the notices of a call were passed to the client.
+/// Is told whether a call's notices were delivered to the client.
 pub(crate) type Ended = Box<dyn FnOnce(bool) + Send>;
 
-/// Gets a message if the answer to a question is yes.
+/// Receives a message if the answer to a question is yes.
 type Asker = mpsc::Sender<()>;
 
-/// The calls that wait for one connection.
+/// The calls queued for one connection.
 #[derive(Default)]
 pub(crate) struct Mailbox {
     letters: Mutex<VecDeque<Letter>>,
-    /// `None` until the client's first fetch, so that no try waits for a connection that fetches nothing.
+    /// `None` until the client's first fetch, so that no try-acquire waits on a connection that never fetches.
     questions: Mutex<Option<Questions<Asker>>>,
     arrived: Notify,
 }
@@ -37,7 +37,7 @@ struct Letter {
 }
 
 impl Mailbox {
-    /// Adds a call, and ends those that the client has not fetched in time.
+    /// Adds a call, and fails any that the client has not fetched in time.
     pub(crate) fn post(&self, notices: SessionNotices, ended: Ended) {
         let mut letters = self.letters.lock();
         let posted = Instant::now();
@@ -49,7 +49,7 @@ impl Mailbox {
         self.arrived.notify_one();
     }
 
-    /// Asks the session whether it uses this lock in a mode that conflicts with this one.
+    /// Asks the session whether it is using this lock in a mode that conflicts with this one.
     pub(crate) fn ask(&self, session: SessionId, name: LockName, mode: Mode, asker: Asker) {
         if let Some(questions) = &mut *self.questions.lock() {
             questions.ask(session, name, mode, asker);
@@ -61,7 +61,7 @@ impl Mailbox {
     pub(crate) fn on_answers(&self, in_use: &[u64]) {
         let askers = self.questions.lock().get_or_insert_default().on_answers(in_use);
         for asker in askers {
-            // This fails only if the asker has gone, or has another holder's "yes".
+            // This only fails if the asker is gone, or already has another holder's "yes".
             asker.try_send(()).ok();
         }
     }
@@ -83,7 +83,7 @@ impl Mailbox {
         notices + self.unsent_questions() > most
     }
 
-    /// Takes the questions, and the oldest calls with less than twice [`NOTICES_MAX`] notices.
+    /// Takes the questions, and the oldest calls, up to a total of less than twice [`NOTICES_MAX`] notices.
     pub(crate) fn take(&self) -> Mail {
         let questions = self.questions.lock().as_mut().map(Questions::send).unwrap_or_default();
         let mut letters = self.letters.lock();

@@ -1,5 +1,5 @@
-//! One lock server as a process: the sockets, threads and files around the core, as far as they are
-//! about locks. The crate `rsm-service` has the rest.
+//! A lock server as a process: the lock-specific sockets, threads and files around the core. The rest is in the
+//! `rsm-service` crate.
 
 pub(crate) mod activity;
 mod address;

@@ -1,4 +1,4 @@
-//! The old members for which a restored cluster waits (rules 3, 6 and 7 of [`crate::core::restore`]).
+//! The old members that a restored cluster waits for (rules 3, 6 and 7 of [`crate::core::restore`]).
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,19 +15,19 @@ use crate::core::restore::other_clusters::{Activity, Advice, Answer, RunningMemb
 use crate::shell::application::Pulse;
 use crate::shell::probe::ask_all;
 
-/// Pause between two questions to the awaited members.
+/// Interval at which the awaited members are polled.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The members of the old cluster for which the wait after a restore stands still. Its display says what to do.
+/// The members of the old cluster whose absence pauses the wait after a restore. `Display` says what to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct OldMembers {
     ids: Vec<MemberId>,
-    /// One of them that is known to run in another cluster.
+    /// One of them that is known to be running in another cluster.
     pub(crate) running: Option<RunningMember>,
 }
 
 impl OldMembers {
-    /// Returns `None` if the cluster does not wait, or if its wait counts down.
+    /// Returns `None` if the cluster is not waiting, or if its wait is counting down.
     pub(crate) fn awaited(pulse: &Pulse, status: &Status) -> Option<OldMembers> {
         let ids = members::awaited(pulse.restore_wait.and(status.view.as_ref())?);
         (!ids.is_empty()).then_some(OldMembers { ids, running: None })
@@ -64,7 +64,7 @@ fn write_advice(f: &mut fmt::Formatter<'_>, RunningMember { address, advice }: &
              cluster, and restart them with empty data directories. If the other cluster is unrelated, stop its \
              member at that address instead"
         ),
-        // A joining member can make either restore active before the operator acts, so both steps have a condition.
+        // A joining member can make either restore active before the operator acts, so both steps are conditional.
         Advice::KeepThisRestore(kept) => write!(
             f,
             "A second restored cluster is waiting at {address}, and only one can remain, so keep this one (cluster \
@@ -93,7 +93,7 @@ fn write_advice(f: &mut fmt::Formatter<'_>, RunningMember { address, advice }: &
     }
 }
 
-/// Asks the awaited members whether they run in another cluster, because the right advice depends on that.
+/// Asks the awaited members whether they are running in another cluster, because the right advice depends on that.
 pub(crate) struct OldMemberWatch {
     handle: Handle,
     pulse: watch::Receiver<Pulse>,
@@ -107,21 +107,21 @@ impl OldMemberWatch {
         Arc::new(OldMemberWatch { handle, pulse, tls, running: Mutex::default() })
     }
 
-    /// Like [`OldMembers::awaited`], with the last answers.
+    /// Like [`OldMembers::awaited`], using the most recent answers.
     pub(crate) fn last(&self) -> Option<OldMembers> {
         let pulse = *self.pulse.borrow();
         let awaited = OldMembers::awaited(&pulse, &self.handle.status())?;
         Some(OldMembers { running: self.running.lock().clone(), ..awaited })
     }
 
-    /// Whether this restored cluster stands still, and the last answers have shown an active cluster.
+    /// Whether this restored cluster is paused, and the most recent answers showed an active cluster.
     pub(crate) fn is_beside_active_cluster(&self) -> bool {
         let Some(OldMembers { running: Some(running), .. }) = self.last() else { return false };
-        // A backup whose primary is silent shows a cluster that is presumed to be active.
+        // A backup whose primary is silent indicates a cluster that is presumed active.
         matches!(running.advice, Advice::KeepActive | Advice::AwaitPrimary)
     }
 
-    /// Like [`OldMembers::awaited`], with new answers.
+    /// Like [`OldMembers::awaited`], but fetches new answers.
     pub(crate) async fn ask(&self) -> Option<OldMembers> {
         let pulse = *self.pulse.borrow();
         let status = self.handle.status();
@@ -136,7 +136,7 @@ impl OldMemberWatch {
         Some(OldMembers { running, ..awaited })
     }
 
-    /// Keeps the last answers current while this member is the primary of a cluster that waits.
+    /// Keeps the answers up to date while this member is the primary of a waiting cluster.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut pulse = self.pulse.clone();
         while pulse.wait_for(|pulse| pulse.serving.is_some() && pulse.restore_wait.is_some()).await.is_ok() {

@@ -1,5 +1,5 @@
-//! The queues to the revoker and the retryer. A sender never waits: if the queue is full, the event
-//! is dropped and a flag is set.
+//! The queues to the revoker and the retryer. A sender never blocks: if the queue is full, the event is dropped and a
+//! flag is set.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -8,12 +8,12 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-/// Capacity of the queues to the revoker and the retryer, events.
+/// Capacity of the queues to the revoker and the retryer, in events.
 pub(crate) const EVENTS_MAX: usize = 16 << 10;
-/// Most notices in one event. This limits the memory of a full queue to about 100 MB.
+/// Maximum number of notices in one event, which limits a full queue to about 100 MB.
 const EVENT_MAX_NOTICES: usize = 64;
 
-/// The sending end of a bounded queue to a thread. Sending never waits.
+/// The sending end of a bounded queue to a thread. Sending never blocks.
 #[derive(Debug)]
 pub(crate) struct Outlet<E> {
     /// `None` only wakes the thread.
@@ -32,11 +32,11 @@ pub(crate) struct Inlet<E> {
 struct Shared {
     lost: AtomicBool,
     ending: AtomicBool,
-    /// The receiving thread, from its first wait on.
+    /// The receiving thread, set on its first wait.
     thread: OnceLock<Thread>,
 }
 
-/// Makes a queue.
+/// Creates a queue.
 pub(crate) fn outlet<E>() -> (Outlet<E>, Inlet<E>) {
     let (sender, events) = bounded(EVENTS_MAX);
     let shared = Arc::new(Shared { lost: false.into(), ending: false.into(), thread: OnceLock::new() });
@@ -90,12 +90,12 @@ impl<E> Outlet<E> {
         is_sent
     }
 
-    /// Wakes the thread. If the queue is full, the thread is awake.
+    /// Wakes the thread. If the queue is full, the thread is already awake.
     fn wake(&self) {
         self.enqueue(None);
     }
 
-    /// Tells the thread to end.
+    /// Tells the thread to exit.
     pub(crate) fn end(&self) {
         self.shared.ending.store(true, Ordering::Release);
         self.wake();
@@ -103,12 +103,10 @@ impl<E> Outlet<E> {
 }
 
 impl<E> Inlet<E> {
-    /// Waits at most `limit` until the queue is not empty. It may return earlier. Only one thread may
-    /// call it.
+    /// Waits up to `limit` for the queue to become non-empty, but may return early. Only one thread may call this.
     pub(crate) fn wait(&self, limit: Duration) {
         self.shared.thread.get_or_init(std::thread::current);
-        // A blocking receive would first yield. On a busy machine, all other threads would then run
-        // before this one.
+        // A blocking receive would yield first, and on a busy machine all other threads would then run before this one.
         if self.events.is_empty() {
             std::thread::park_timeout(limit);
         }
@@ -124,7 +122,7 @@ impl<E> Inlet<E> {
         self.shared.lost.swap(false, Ordering::AcqRel)
     }
 
-    /// Whether the thread has to end.
+    /// Whether the thread should exit.
     pub(crate) fn is_ending(&self) -> bool {
         self.shared.ending.load(Ordering::Acquire)
     }

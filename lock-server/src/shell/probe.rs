@@ -16,12 +16,12 @@ use wire::{Connection, DialError, Endpoint, Expected, Hello, Role, Tls};
 
 use crate::core::restore::other_clusters::{Activity, Answer};
 
-/// Longest wait for the answer of one member. A start takes this long if a host is down.
+/// Timeout for one member's answer. Startup takes this long if a host is down.
 pub(crate) const PROBE_MAX: Duration = Duration::from_secs(1);
-/// Number of sleeps into which the wait for an answer is divided.
+/// Number of sleeps that the wait for an answer is divided into.
 const WAIT_STEPS: u32 = 10;
 
-/// Asks all addresses at the same time, until an answer `is_enough`. Leaves out the members without a cluster.
+/// Asks all addresses concurrently, until an answer `is_enough`. Omits members that have no cluster.
 pub(crate) async fn ask_all(
     addresses: Vec<Endpoint>,
     tls: Option<&Tls>,
@@ -37,9 +37,10 @@ pub(crate) async fn ask_all(
     answers
 }
 
-/// Returns an address at which a member refuses clients, and its reason. [`ask_all`] gets no answer from such a member.
+/// Returns an address at which a member is rejecting clients, and its reason. [`ask_all`] gets no answer from such a
+/// member.
 ///
-/// A member with a stuck replica thread refuses only after a while, so this is slow if a host is silent.
+/// A member with a stuck replica thread only rejects after a while, so this is slow if a host is silent.
 pub(crate) async fn find_refusal(addresses: &[Endpoint], tls: Option<&Tls>) -> Option<(Endpoint, String)> {
     let refusal_at = async |address: &Endpoint| match try_probe(address, tls, STUCK_WELCOME_MAX + PROBE_MAX).await {
         Err(DialError::Refused(reason)) => Some((address.clone(), reason)),
@@ -51,7 +52,7 @@ pub(crate) async fn find_refusal(addresses: &[Endpoint], tls: Option<&Tls>) -> O
 async fn ask(address: Endpoint, tls: Option<&Tls>) -> Option<Answer> {
     let (status, name) = match try_probe(&address, tls, PROBE_MAX).await {
         Ok(report) => report.filter(|(status, _)| status.cluster != 0)?,
-        // A member that is too old to be asked is not silent, and its cluster may be granting locks.
+        // A member whose version is too old to query is not silent, and its cluster may be granting locks.
         Err(error @ DialError::Outdated { cluster, .. }) if cluster != 0 => {
             tracing::warn!(
                 %address,
@@ -76,7 +77,7 @@ async fn ask(address: Endpoint, tls: Option<&Tls>) -> Option<Answer> {
     })
 }
 
-/// The status at the address of a serving member's primary. The configuration can lack that address.
+/// The status at the address of an active member's primary, which may be missing from the configuration.
 async fn primary_of(member: &MemberStatus, tls: Option<&Tls>) -> Option<MemberStatus> {
     let view = member.view.as_ref().filter(|_| member.serving)?;
     if view.primary == member.id {
@@ -137,7 +138,7 @@ pub(crate) async fn level(endpoint: &Endpoint, tls: &Tls) -> Option<Level> {
 async fn connect(endpoint: &Endpoint, tls: Option<&Tls>, timeout: Duration) -> Result<Connection, DialError> {
     let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
     let tls = tls.map(|tls| (tls, Expected::AnyMember));
-    // A pause of this process can also end a dial.
+    // A dial can also fail because this process was paused.
     loop {
         match wire::dial(tls, endpoint, &hello, timeout).await {
             Err(DialError::Timeout(_)) => {}
@@ -146,10 +147,10 @@ async fn connect(endpoint: &Endpoint, tls: Option<&Tls>, timeout: Duration) -> R
     }
 }
 
-/// Sleeps for this time, in which a pause of this process counts as at most one step.
+/// Sleeps for this long, counting a pause of this process as at most one step.
 ///
-/// A missing answer permits a start, a restore or a removal. So a pause of this host must not look like the silence of
-/// another one.
+/// A missing answer permits a start, a restore or a removal, so a pause of this host must not look like silence from
+/// another.
 async fn sleep_while_running(time: Duration) {
     for _ in 0..WAIT_STEPS {
         tokio::time::sleep(time / WAIT_STEPS).await;

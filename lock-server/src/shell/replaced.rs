@@ -1,7 +1,7 @@
-//! Keeps a member from starting beside the cluster that has replaced its own (rule 5 of [`crate::core::restore`]).
+//! Keeps a member from starting alongside the cluster that has replaced its own (rule 5 of [`crate::core::restore`]).
 //!
-//! The file `replaced` in the data directory is the record. Its existence counts, and its text is for the operator. So
-//! a crash or a full disk during the write cannot undo it.
+//! The record is the file `replaced` in the data directory. Only its existence matters, and its text is just for the
+//! operator, so a crash or a full disk during the write cannot undo it.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -14,19 +14,19 @@ use crate::shell::probe::ask_all;
 
 const FILE: &str = "replaced";
 
-/// Returns one line for the operator if this member must not start because of another cluster.
+/// Returns a one-line message for the operator if this member must not start because of another cluster.
 pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
     let dir = &node.data_dir;
     if let Some(line) = recorded(dir) {
         return Some(line);
     }
 
-    // A member without a stored view belongs to no cluster yet.
+    // A member without a stored view does not belong to a cluster yet.
     let own = rsm::stored_view(dir)?;
     let configured = node.members.iter().map(|(member, endpoint, _)| (*member, endpoint.to_string())).collect();
     let starter = Starter { member: node.member, name: &node.cluster, view: &own, configured };
     let addresses = starter.addresses().into_iter().filter_map(|address| address.parse().ok()).collect();
-    // An ordinary restart does not wait for the answer of a host that is down.
+    // An ordinary restart does not wait for a host that is down to answer.
     let is_enough = |answer: &Answer| answer.serves_in(own.cluster);
     let answers = ask_all(addresses, node.tls.as_ref(), is_enough).await;
     let other = starter.obstacle(&answers)?;
@@ -43,7 +43,7 @@ pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
         return Some(line);
     }
 
-    // Without a record, the other cluster can be a mistake or a drill, which must not cost this member's data.
+    // Without a record, the other cluster may be a mistake or a drill, which must not cost this member its data.
     let drill_advice = if starter.is_current(&other.address) {
         ""
     } else {
@@ -57,7 +57,7 @@ pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
     ))
 }
 
-/// Returns one line for the operator if a restore must not continue the cluster in this directory.
+/// Returns a one-line message for the operator if a restore must not continue the cluster in this directory.
 pub(crate) fn against_restore(dir: &Path) -> Option<String> {
     let finding = finding(dir)?;
     Some(format!(
@@ -76,7 +76,7 @@ fn record(dir: &Path, finding: &str) -> io::Result<()> {
     file.sync_all()
 }
 
-/// The line for the operator if the directory has a record.
+/// The message for the operator if the directory has a record.
 fn recorded(dir: &Path) -> Option<String> {
     let finding = finding(dir)?;
     Some(format!(

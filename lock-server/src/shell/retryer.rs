@@ -1,4 +1,4 @@
-//! The shell of [`Retryer`]: passes events to it, and makes its calls.
+//! The shell around [`Retryer`], which passes it events and makes its calls.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use crate::shell::outlet::Outlet;
 pub(crate) struct RetryerDuty {
     pub(crate) core: Retryer,
     pub(crate) callbacks: Arc<Callbacks>,
-    /// Receives the ends of calls.
+    /// Receives call completions.
     pub(crate) outlet: Outlet<RetryerEvent>,
 }
 
@@ -23,7 +23,7 @@ impl Duty for RetryerDuty {
         self.core.on_event(now, event);
     }
 
-    /// Needs no action, because clients ask for their grants by themselves.
+    /// Nothing to do, because clients check for their grants on their own.
     fn on_lost(&mut self, _: Duration) {}
 
     fn act(&mut self, now: Duration) -> bool {

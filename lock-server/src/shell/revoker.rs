@@ -1,7 +1,7 @@
-//! The shell of [`Revoker`]: passes events to it, and carries out its actions.
+//! The shell around [`Revoker`], which passes it events and carries out its actions.
 //!
-//! As in the yfs labs, the handler of an RPC never waits for a call to a client. Replicas and
-//! clients that wait for each other's handlers would deadlock.
+//! As in the yfs labs, an RPC handler never waits for a call to a client, because replicas and clients that wait for
+//! each other's handlers would deadlock.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ pub(crate) struct RevokerDuty {
     pub(crate) handle: Handle,
     pub(crate) runtime: runtime::Handle,
     pub(crate) callbacks: Arc<Callbacks>,
-    /// Receives the ends of calls.
+    /// Receives call completions.
     pub(crate) outlet: Outlet<RevokerEvent>,
 }
 
@@ -50,7 +50,7 @@ impl Duty for RevokerDuty {
             Action::Look(wanted) => {
                 let asked = wanted.clone();
                 let look = move |application: &mut LockApplication| pages(application.machine(), &asked);
-                // `None` if the replica thread is too busy, or the member ends.
+                // `None` if the replica thread is too busy, or the member is shutting down.
                 self.core.looked(now, wanted, self.runtime.block_on(self.handle.visit(look)));
             }
         }

@@ -33,8 +33,8 @@ use crate::shell::revoker::RevokerDuty;
 use crate::shell::tick::{KeepAlives, TickerTask, sweep};
 use crate::shell::watches::Watches;
 
-/// A running lock server without a file of access rules. Use it within the runtime in which it was started.
-/// Dropping it ends the server like a crash.
+/// A running lock server without an access rules file. Use it within the runtime that it was started in. Dropping it
+/// stops the server as if it had crashed.
 #[derive(Debug)]
 pub struct Server(Member);
 
@@ -58,10 +58,10 @@ impl Server {
         self.0.handle()
     }
 
-    /// Waits until the server has ended by itself.
+    /// Waits until the server stops on its own.
     ///
     /// # Errors
-    /// The server cannot continue. One line says why.
+    /// Fails with a one-line message if the server cannot continue.
     pub async fn wait(&self) -> Result<(), String> {
         self.0.wait().await
     }
@@ -72,8 +72,8 @@ impl Server {
     }
 }
 
-/// Starts a lock server. It has three parts: the application with the lock table, the metrics, and the [`Edge`] that
-/// serves the connections of clients.
+/// Starts a lock server, which has three parts: the application with the lock table, the metrics, and the [`Edge`] that
+/// serves client connections.
 pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Result<Member, ServeError> {
     let Admission { access, network_threads, history, bootstrap, table } = admission;
     let history = History::start(&settings.node.data_dir, history).map_err(ServeError::Thread)?;
@@ -119,7 +119,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
         resources: Arc::clone(&resources),
     };
 
-    // The edge and the background tasks need the running replica, so the member calls this closure when it has one.
+    // The edge and the background tasks need the running replica, so the member calls this closure once it has one.
     let edge = |member: &mut Member| {
         if let Some(access) = &access {
             access.log_warnings();
@@ -168,7 +168,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
         // Sweeps free the locks of dead sessions.
         member.spawn(sweep(handle.clone(), pulse.clone()));
         member.spawn(Arc::clone(&history).keep_sampling(handle.clone()));
-        // After a restore, this task asks the members that have not joined whether they run in another cluster.
+        // After a restore, this task asks the members that have not joined whether they are running in another cluster.
         let old_members = OldMemberWatch::new(handle.clone(), pulse.clone(), tls.clone());
         member.spawn(Arc::clone(&old_members).run());
 

@@ -1,12 +1,12 @@
-//! The task around [`primary::Ticker`](crate::core::primary::Ticker): passes keep-alives, time and
-//! replies to it, and submits its ops. Also the task that submits sweeps.
+//! The task around [`primary::Ticker`](crate::core::primary::Ticker), which feeds it keep-alives, time and replies, and
+//! submits its ops. This module also has the task that submits sweeps.
 //!
-//! *Service time* is the replicated clock in which leases are counted. A *tick* is an op that advances it, and renews
+//! Service time is the replicated clock in which leases are measured. A *tick* is an op that advances it, and renews
 //! the sessions whose keep-alives have arrived. The [`Pulse`] is the replica thread's summary of its state, and a
-//! *term* is a period in which this member serves as primary.
+//! *term* is a period during which this member is the active primary.
 //!
-//! Before the ticker closes a tick, it lets the connections on all threads read the requests that have
-//! arrived. So if a thread was held up, no session expires while its keep-alives wait unread.
+//! Before the ticker closes a tick, it lets the connections on all threads read the requests that have arrived. This
+//! way, if a thread was held up, no session expires while its keep-alives sit unread.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -24,31 +24,31 @@ use crate::core::primary::{RawTime, Renewal, Renewals, SWEEP_PAUSE, Ticker, answ
 use crate::shell::application::{LockApplication, Pulse, Serving};
 use crate::shell::old_members::OldMembers;
 
-/// Smallest and largest number of turns of the runtime before a tick is closed. In each turn,
-/// connections are read and handlers run. The turns go on while they bring new requests.
+/// Minimum and maximum number of runtime turns before a tick is closed. In each turn, connections are read and handlers
+/// run. The turns continue for as long as they bring in new requests.
 const TURNS: std::ops::RangeInclusive<u32> = 3..=16;
 
-/// Most keep-alives that are answered before other tasks run. Each answer may be a write to another
-/// connection, and thousands of them would delay the messages of members. With too few, the
-/// TLS handshakes of each turn would leave no time for the keep-alives of a large cluster.
+/// Maximum number of keep-alives answered before yielding to other tasks. Each answer may be a write to a different
+/// connection, and thousands of them would delay the messages between members. With too few, the TLS handshakes in each
+/// turn would leave no time for a large cluster's keep-alives.
 const ANSWERS_AT_ONCE: usize = 256;
 
-/// A handshake that takes longer shows a backlog. This is one tick with the default lease, and well above the round
-/// trip of a distant client, so steady new connections do not stretch a dead holder's lease.
+/// A handshake that takes longer than this indicates a backlog. It is one tick with the default lease, and well above a
+/// distant client's round trip, so a steady stream of new connections does not stretch a dead holder's lease.
 const BACKLOG_WAIT: Duration = Duration::from_millis(750);
 
-/// The answer to a keep-alive, with the version of its session's waits.
+/// The answer to a keep-alive, with its session's waits version.
 pub(crate) type Answer = Result<(Renewal, Option<WaitsVersion>), Refusal>;
 
-/// Sends the answer to a keep-alive of this session.
+/// Sends the answer to one of this session's keep-alives.
 type Sender = (SessionId, oneshot::Sender<Answer>);
 
-/// Passes keep-alives from the handlers of requests to the ticker's task.
+/// Passes keep-alives from the request handlers to the ticker's task.
 #[derive(Debug, Default)]
 pub(crate) struct KeepAlives {
     core: Mutex<Ticker<Sender>>,
     arrived: Notify,
-    /// Number of requests, of any kind, whose handlers have begun.
+    /// Number of requests, of any kind, whose handlers have started.
     heard: AtomicU64,
 }
 
@@ -58,7 +58,7 @@ impl KeepAlives {
         self.heard.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// A new connection has proved that this session is its own.
+    /// Called when a new connection has proved that it owns this session.
     pub(crate) fn on_attached(&self, session: SessionId, serving: Option<Serving>) {
         if serving.is_some_and(|serving| session.0 <= serving.op) {
             self.core.lock().on_return();
@@ -74,7 +74,7 @@ impl KeepAlives {
     }
 }
 
-/// Submits ticks while this member serves, unless a restored cluster waits for [`OldMembers`].
+/// Submits ticks while this member is the active primary, unless a restored cluster is waiting for [`OldMembers`].
 pub(crate) struct TickerTask {
     pub(crate) network: NetworkThreads,
     pub(crate) handle: Handle,
@@ -85,29 +85,30 @@ pub(crate) struct TickerTask {
 
 impl TickerTask {
     /// Reports the start and end of each term to the ticker, and submits each tick when it is due. Runs until the
-    /// member ends.
+    /// member shuts down.
     pub(crate) async fn run(mut self) {
-        // The time since `start` only schedules the ticks, because tokio's timers need an `Instant`. A time daemon can
-        // speed that clock up, which would end leases early. So service time uses `RawTime`, which no daemon adjusts.
+        // The time since `start` is only used to schedule ticks, because tokio's timers need an `Instant`. A time
+        // daemon can speed that clock up, which would expire leases early, so service time uses `RawTime`, which no
+        // daemon adjusts.
         let start = Instant::now();
         let mut term = None;
         let mut status = self.handle.status_changes();
         loop {
             // A restored cluster opens no sessions for `restore_wait` of service time, so that the old cluster's leases
-            // end first. This countdown stands still while members that have not joined could still run the old
-            // cluster. The task then acts as if this member did not serve.
+            // expire first. This countdown is paused while members that have not joined could still run the old
+            // cluster. The task then acts as if this member were not the active primary.
             let pulse = *self.pulse.borrow_and_update();
             let has_restore_wait = pulse.restore_wait.is_some();
             let stands_still = has_restore_wait && OldMembers::awaited(&pulse, &status.borrow_and_update()).is_some();
             let serving = if stands_still { None } else { pulse.serving };
 
             match serving {
-                // The refusal is repeated in each pass, because further keep-alives can arrive.
+                // Reject on every pass, because more keep-alives can arrive.
                 None => self.refuse_keep_alives(),
                 Some(new) if serving != term => {
                     let now = start.elapsed();
-                    // `new.since` can be earlier than the end of the standstill. Counting from there would deduct
-                    // the standstill from `restore_wait`.
+                    // `new.since` can be earlier than the end of the pause. Counting from there would deduct the pause
+                    // from `restore_wait`.
                     let since = if has_restore_wait { RawTime::now() } else { new.since };
                     self.keep_alives.core.lock().begin(now, since);
                 }
@@ -115,7 +116,7 @@ impl TickerTask {
             }
             term = serving;
 
-            // Sleeps until the next tick, or until an event can change the term or the time of that tick.
+            // Sleep until the next tick, or until an event may have changed the term or the time of that tick.
             let due = self.keep_alives.core.lock().due(start.elapsed(), pulse.shortest_lease, RawTime::now);
             let is_due = tokio::select! {
                 () = sleep_until(start, due) => true,
@@ -128,8 +129,8 @@ impl TickerTask {
                 () = self.keep_alives.arrived.notified(), if due.is_none() => false,
             };
             if is_due {
-                // Waiting TLS handshakes are a sign of clients that return after a failover. The ticker then slows
-                // service time, so that their leases do not expire while they wait (L8).
+                // Waiting TLS handshakes are a sign that clients are reconnecting after a failover. The ticker then
+                // slows service time, so that their leases do not expire while they wait (L8).
                 if self.connections.longest_handshake_wait() > BACKLOG_WAIT {
                     self.keep_alives.core.lock().on_handshake_backlog();
                 }
@@ -139,7 +140,7 @@ impl TickerTask {
         }
     }
 
-    /// Ends the ticker's term, if it has one. The waiting clients are refused, and look for the new primary.
+    /// Ends the ticker's term, if it has one. The waiting clients are rejected, and look for the new primary.
     fn refuse_keep_alives(&self) {
         let refused = self.keep_alives.core.lock().end();
         let refusal = not_serving(&self.handle);
@@ -178,8 +179,8 @@ impl TickerTask {
         }
     }
 
-    /// Answers the keep-alives of an executed tick, with the notices of their sessions. This can
-    /// take several visits to the replica thread, which does other work between them.
+    /// Answers an executed tick's keep-alives, with their sessions' notices. This can take several visits to the
+    /// replica thread, which does other work in between.
     async fn renewed(&self, renewals: Renewals<Sender>) {
         let sessions: Arc<[_]> = renewals.sessions().into();
         let mut notices = Vec::new();
@@ -194,8 +195,8 @@ impl TickerTask {
                 let versions = sessions.iter().map(|&session| machine.waits_version(session));
                 notices_of(machine, sessions).into_iter().zip(versions).collect::<Vec<_>>()
             };
-            // If the replica thread is too busy, the remaining clients only learn that they may have notices. One that
-            // has lost a lock by force gets a refusal instead, because each renewal must report that loss.
+            // If the replica thread is too busy, the remaining clients only learn that they may have notices. One whose
+            // lock was forcibly released gets a refusal instead, because every renewal must report that loss.
             let Some(found) = self.handle.visit(look).await else { break };
             for (of_session, version) in found {
                 notices.push(of_session);
@@ -203,8 +204,8 @@ impl TickerTask {
             }
         }
 
-        // Each answer has the version of its session's waits, which shows the client whether its queued acquires have
-        // changed. `sessions` is sorted. `versions` has the same order, but is shorter after a failed visit.
+        // Each answer includes its session's waits version, which tells the client whether its queued acquires have
+        // changed. `sessions` is sorted, and `versions` is in the same order, but is shorter after a failed visit.
         let version = |session| {
             let index = sessions.binary_search(&session).ok()?;
             versions.get(index).copied().flatten()
@@ -223,7 +224,7 @@ impl TickerTask {
     }
 }
 
-/// Submits sweeps while they are needed and this member serves, one op at a time.
+/// Submits sweeps, one op at a time, while they are needed and this member is the active primary.
 pub(crate) async fn sweep(handle: Handle, mut pulse: watch::Receiver<Pulse>) {
     while pulse.wait_for(|pulse| pulse.serving.is_some() && pulse.needs_sweep).await.is_ok() {
         if handle.submit(Op::Sweep.encode(), false).await.is_err() {
@@ -232,7 +233,7 @@ pub(crate) async fn sweep(handle: Handle, mut pulse: watch::Receiver<Pulse>) {
     }
 }
 
-/// The answer of a member that does not serve as primary.
+/// The answer from a member that is not the active primary.
 pub(crate) fn not_serving(handle: &Handle) -> Refusal {
     answers::not_serving(handle.member(), handle.status().view.as_ref())
 }

@@ -1,7 +1,7 @@
 //! The alerts in `contrib/prometheus` and the dashboard in `contrib/grafana`.
 //!
-//! `promtool` evaluates the expressions on written series. The other tests check that real members
-//! report such series.
+//! `promtool` evaluates the expressions on handwritten series. The other tests check that real members report such
+//! series.
 
 use std::path::Path;
 use std::process::Command;
@@ -18,7 +18,7 @@ const ALERT_TESTS: &str = concat!(
 );
 const DASHBOARD: &str = include_str!("../../../contrib/grafana/plumeria.json");
 
-/// Runs a file with tests of rules.
+/// Runs a file of rule tests.
 fn promtool(file: &Path) {
     match Command::new("promtool").args(["test", "rules"]).arg(file).output() {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => test_size::skip("no promtool"),
@@ -29,7 +29,7 @@ fn promtool(file: &Path) {
     }
 }
 
-/// Returns the title and the expression of each query of the dashboard, for the cluster `a`.
+/// Returns the title and expression of each dashboard query, for the cluster `a`.
 fn queries() -> Vec<(String, String)> {
     let dashboard: Value = serde_json::from_str(DASHBOARD).expect("JSON");
     let mut queries = Vec::new();

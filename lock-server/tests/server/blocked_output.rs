@@ -1,4 +1,4 @@
-//! Programs whose output or files cannot be written.
+//! Processes whose output or files cannot be written.
 
 use std::io::{BufRead, BufReader, PipeReader, PipeWriter, Write};
 use std::process::{Child, Command};
@@ -32,7 +32,7 @@ impl Running {
     }
 }
 
-/// Returns a pipe in which the next write blocks.
+/// Returns a pipe whose next write blocks.
 fn full_pipe() -> (PipeReader, PipeWriter) {
     let (reader, mut writer) = std::io::pipe().expect("a pipe");
     rustix::io::ioctl_fionbio(&writer, true).expect("set");
@@ -51,7 +51,7 @@ fn a_member_whose_stderr_is_full_serves_counts_dropped_lines_and_writes_its_last
         let mut member = Running(member.expect("it starts"));
         let mut client = Client::open(&cluster, Duration::from_secs(3600)).await;
         while sample(&get(ports[0], "/metrics").await.1, "plumeria_log_lines_dropped_total") == Some(0.0) {
-            // Each call logs a line, and these need no flush.
+            // Each call logs a line, and these calls need no flush.
             let calls = (0..200).map(|_| client.service.status(context()));
             futures::future::try_join_all(calls).await.expect("it answers");
         }

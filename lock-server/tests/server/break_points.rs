@@ -1,4 +1,4 @@
-//! Real processes that are disconnected or die at a named place.
+//! Real processes that are disconnected or die at a named break point.
 //!
 //! `cargo test -p lock-server --features break-points --test server break_points`
 
@@ -105,7 +105,7 @@ fn a_member_with_a_stuck_replica_thread_is_not_ready_and_holds_its_answers_until
     });
 }
 
-/// Starts a single member, and returns when its replica thread is stuck.
+/// Starts a single member, and returns once its replica thread is stuck.
 async fn stuck_member() -> Cluster {
     let (mut cluster, ports) = watched(1);
     let control = format!("127.0.0.1:{}", free_ports(1)[0]);
@@ -150,7 +150,7 @@ fn a_primary_that_was_replaced_while_it_was_stuck_attaches_no_session() {
         let client = Client::open(&cluster, LONG).await;
         let former = cluster.primary().await;
         assert_eq!(send(&controls[former - 1], "arm stuck"), "ok");
-        // A stuck member answers nothing.
+        // A stuck member does not answer at all.
         let answer = || tokio::time::timeout(Duration::from_secs(1), client.service.status(context()));
         found("a stuck member", async || answer().await.err()).await;
 
@@ -175,7 +175,7 @@ fn a_backup_that_has_lost_its_primarys_connection_does_not_send_a_client_there()
         found("a backup that serves", async || cluster.status(backup).await.filter(|status| status.serving)).await;
         let spare = dial(&cluster.endpoints[backup - 1]).await.expect("it listens");
 
-        // The attach arrives before the replica has learned of the primary's end.
+        // The attach arrives before the replica has learned that the primary is gone.
         assert_eq!(send(&controls[backup - 1], "arm stuck"), "ok");
         cluster.kill(primary);
         let resume = async {

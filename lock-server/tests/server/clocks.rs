@@ -1,4 +1,4 @@
-//! Members whose clocks are wrong, and tokens that follow the wall-clock time.
+//! Members whose clocks are wrong, and tokens that follow wall-clock time.
 
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -14,10 +14,10 @@ use crate::cluster::{Client, Cluster, call, context, name, run, signal, token};
 const LEASE: Duration = Duration::from_secs(600);
 const POLL: Duration = Duration::from_millis(20);
 const SECOND_US: u64 = 1_000_000;
-/// The lag that the members allow, and a heartbeat on a busy machine.
+/// The lag that the members allow, plus a heartbeat on a busy machine.
 const LAG_MAX_US: u64 = 5 * SECOND_US;
 
-/// Three members, each with a wall-clock time that the test can step.
+/// Three members, each with a wall clock that the test can step.
 struct Hosts {
     cluster: Cluster,
     ports: Vec<u16>,
@@ -51,7 +51,7 @@ impl Hosts {
         file.and_then(|file| file.write_all_at(&ahead_s.to_ne_bytes(), 8)).expect("written");
     }
 
-    /// What the primary says beside that it serves.
+    /// What the primary reports apart from being active.
     async fn remarks(&self) -> String {
         self.cluster.status(self.cluster.primary().await).await.and_then(|status| status.waits_for).unwrap_or_default()
     }
@@ -67,7 +67,7 @@ fn now_us() -> u64 {
     UNIX_EPOCH.elapsed().expect("after 1970").as_micros().try_into().expect("it fits")
 }
 
-/// Begins the run of a job for the period that starts now.
+/// Begins a job's run for the period that starts now.
 async fn begin_job(cluster: &Cluster, job: &str) -> Result<Marked, Refusal> {
     let mut client = Client::open(cluster, LEASE).await;
     let token = token(&client.acquire(job).await);
@@ -107,7 +107,7 @@ fn tokens_follow_a_step_of_the_majority_of_the_clocks_but_not_of_one() {
         hosts.reports(&format!("the clock of member {backup} is 3600 s ahead of")).await;
         assert!(token(&client.acquire("a").await).0 < now_us() + SECOND_US);
 
-        // So it looks to machines that resume from a snapshot with their memory.
+        // This is how it looks to machines that resume from a memory snapshot.
         (1..=3).for_each(|id| hosts.set_clock(id, 3600));
         let before_us = now_us() + 3600 * SECOND_US;
         assert!(token(&client.acquire("b").await).0 > before_us - LAG_MAX_US);
@@ -122,14 +122,15 @@ fn a_primary_that_is_ten_minutes_behind_stops_no_job_names_itself_and_hands_over
     run(async {
         let hosts = Hosts::start().await;
         let mut stepped = Vec::new();
-        // The job must begin on the member with the wrong clock. If the hand-over comes first, its successor is next.
+        // The job must begin on the member with the wrong clock. If the handover happens first, try again with its
+        // successor.
         let wrong = loop {
             let wrong = hosts.cluster.primary().await;
             stepped.push(wrong);
             hosts.set_clock(wrong, -600);
             hosts.reports(&format!("the clock of member {wrong} is 600 s behind")).await;
             let begun = begin_job(&hosts.cluster, &format!("job-{}", stepped.len())).await;
-            // A refusal for the time is `Invalid`. Others come from the hand-over.
+            // A refusal because of the time is `Invalid`. Any others come from the handover.
             assert!(!matches!(begun, Err(Refusal::Invalid(_))), "{begun:?}");
             if begun == Ok(Marked::Yours) && hosts.cluster.primary().await == wrong {
                 break wrong;

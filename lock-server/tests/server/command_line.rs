@@ -1,4 +1,4 @@
-//! The program's command line: errors, exit statuses, and `dev`.
+//! The command line: errors, exit statuses, and `dev`.
 
 use std::fs::Permissions;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -16,7 +16,7 @@ use crate::cluster::{
 use rustix::process::Signal;
 use test_cluster::secrets::{assert_refused_without, mistyped_paths, secrets};
 
-/// Returns the only error line of a program that ended with status 2.
+/// Returns the single error line of a process that exited with status 2.
 fn complaint(output: &Output) -> String {
     complaint_with(2, output)
 }
@@ -147,8 +147,7 @@ fn an_empty_variable_counts_as_unset_and_a_flag_takes_precedence() {
         let checked = with_all(empty).args(["check-config", &file]).output().expect("it runs");
         assert!(checked.status.success(), "{checked:?}");
     }
-    // Each wrong value is refused by its name, unless a flag or argument replaces it. Any text can
-    // be the name of a cluster.
+    // Each invalid value is rejected by name, unless a flag or argument overrides it. Any text is a valid cluster name.
     let wrong = "~/\u{1}";
     for name in names.iter().filter(|name| ***name != "NAME") {
         let variable = format!("LOCK_SERVER_{name}");
@@ -218,7 +217,7 @@ fn output_to_a_closed_pipe_is_no_error_and_lost_output_is_one() {
     }
 }
 
-/// Runs the program after this command of the shell.
+/// Runs the binary after this shell command.
 fn after(setup: &str, arguments: &[String]) -> Command {
     let mut shell = Command::new("sh");
     shell.arg("-c").arg(format!("{setup}; exec \"$@\"")).arg("sh").arg(env!("CARGO_BIN_EXE_lock-server"));
@@ -405,7 +404,7 @@ fn dev_prints_instructions_reports_a_death_and_stops_on_a_signal() {
     assert_eq!(pids.len(), 3);
     let watched = lines.iter().filter(|line| line.starts_with("# metrics of member ") && line.ends_with("/metrics"));
     assert_eq!(watched.count(), 3, "{lines:?}");
-    // `lockctl` may not be built.
+    // `lockctl` may not have been built.
     let is_page = |line: &&String| line.starts_with("# web page and HTTP API: http://127.0.0.1:");
     assert!(lines.iter().any(|line| is_page(&line) || line.starts_with("# no web page: ")), "{lines:?}");
     // Without certificates, SIGHUP must have no effect.
@@ -476,7 +475,7 @@ fn dev_warns_if_its_directory_was_created_with_other_flags() {
     assert_eq!(stderr_with(ports[0]), "");
 }
 
-/// Returns whether a process has ended. Its parent may not have collected it yet.
+/// Returns whether a process has exited. Its parent may not have reaped it yet.
 fn is_gone(pid: u32) -> bool {
     match std::fs::read_to_string(format!("/proc/{pid}/stat")) {
         Ok(stat) => stat.rsplit(") ").next().is_some_and(|rest| rest.starts_with(['Z', 'X'])),
@@ -484,7 +483,7 @@ fn is_gone(pid: u32) -> bool {
     }
 }
 
-/// Runs `check-config` for a single member with these further settings.
+/// Runs `check-config` for a single member with these additional settings.
 fn check_settings(settings: &str) -> Output {
     let dir = directory();
     let file = dir.path().join("plumeria.toml").display().to_string();

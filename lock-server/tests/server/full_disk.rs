@@ -56,7 +56,7 @@ fn a_preferred_member_with_a_full_disk_is_skipped_until_it_has_room() {
     });
 }
 
-/// Restarts member 1 with these preferred primaries, promotes it, and returns the log line of its hand-over.
+/// Restarts member 1 with these preferred primaries, promotes it, and returns the log line for its handover.
 async fn hand_over_of_member_1(cluster: &mut Cluster, preferred: &str) -> String {
     cluster.terminate(1);
     fs::remove_file(cluster.log(1)).expect("removed");

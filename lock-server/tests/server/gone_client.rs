@@ -26,7 +26,7 @@ fn c2_the_primary_executes_releases_that_arrived_before_the_connection_closed() 
             let command = Command::Release { name: name(&lock.to_string()), token, requeue: None };
             let requests = vec![Request { number: RequestNumber(LOCKS + 1 + lock), command }];
             let submission = Submission { session: holder.session, floor: RequestNumber(LOCKS + 1), requests };
-            // The member answers a status at once, and that write fails.
+            // The member answers a status call immediately, and that write fails.
             messages.extend([LockServiceRequest::Status {}, LockServiceRequest::Submit { submission }]);
         }
         let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };

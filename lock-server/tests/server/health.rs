@@ -1,5 +1,4 @@
-//! Readiness, status and metrics in situations in which a member runs, but operators must not rely
-//! on it.
+//! Readiness, status and metrics when a member is running but operators must not rely on it.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -11,7 +10,7 @@ use crate::cluster::{Client, DEADLINE, acquire, call, context, lock_server, run}
 
 const LONG: Duration = Duration::from_secs(3600);
 
-/// Returns the first answer of `/readyz` with this status.
+/// Returns the first `/readyz` response with this status.
 async fn readiness(port: u16, wanted: &str) -> String {
     let begun = Instant::now();
     loop {
@@ -23,14 +22,14 @@ async fn readiness(port: u16, wanted: &str) -> String {
     }
 }
 
-/// Acquires locks with 2 MB of names, which a member cannot copy in an instant.
+/// Acquires locks with 2 MB of names, which a member cannot copy instantly.
 pub(crate) async fn fill(client: &Client) {
     let numbers: Vec<u64> = (1..=10_000).collect();
     for numbers in numbers.chunks(SUBMISSION_MAX_REQUESTS) {
         let request = |&number| Request { number: RequestNumber(number), command: acquire(&format!("{number:0200}")) };
         let requests = numbers.iter().map(request).collect();
         let submission = Submission { session: client.session, floor: RequestNumber(numbers[0]), requests };
-        // After a change of the primary, the state is only smaller.
+        // If the primary changes, the state just ends up smaller.
         drop(call(client.service.submit(context(), submission)).await);
     }
 }

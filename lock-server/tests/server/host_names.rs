@@ -11,7 +11,7 @@ use crate::cluster::{free_ports, run};
 
 const LOOPBACK: &str = "::1 db-1\n127.0.0.1 db-1\n127.0.0.1 db-1\n127.0.0.2 db-1\n";
 
-/// Runs a command in a mount namespace whose /etc/hosts has the content of the variable `HOSTS`.
+/// Runs a command in a mount namespace whose /etc/hosts holds the contents of the `HOSTS` variable.
 fn with_own_hosts(words: &[&str]) -> Command {
     let script = r#"f=$(mktemp) && printf %s "$HOSTS" > "$f" && mount --bind "$f" /etc/hosts && rm "$f" && exec "$@""#;
     let mut command = Command::new("unshare");
@@ -20,7 +20,7 @@ fn with_own_hosts(words: &[&str]) -> Command {
     command
 }
 
-/// The server, behind the words of a further wrapper.
+/// The server, started through an additional wrapper command.
 #[derive(Default)]
 struct WithOwnHosts(&'static [&'static str]);
 

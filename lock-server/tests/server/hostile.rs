@@ -11,11 +11,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use wire::{Connection, Hello, MAX_FRAME_BYTES, Role};
 
-/// Longest time for an acquire of the other client, even on a slow and busy machine.
+/// Time limit for the other client's acquire, even on a slow and busy machine.
 const ACQUIRE_MAX: Duration = Duration::from_secs(10);
 const LEASE: Duration = Duration::from_secs(60);
 
-/// Returns the port of the member.
+/// Returns the member's port.
 fn port(cluster: &Cluster) -> u16 {
     let endpoint = cluster.endpoints[0].to_string();
     endpoint.rsplit(':').next().expect("HOST:PORT").parse().expect("a port")
@@ -30,7 +30,7 @@ async fn client_connection(cluster: &Cluster) -> Connection {
     wire::dial(None, &cluster.endpoints[0], &hello, DEADLINE).await.expect("welcome").0
 }
 
-/// Waits until the other side has closed the connection.
+/// Waits until the peer has closed the connection.
 async fn closed(connection: &mut (impl AsyncReadExt + Unpin)) {
     let mut rest = Vec::new();
     // A reset closes the connection too.
@@ -82,12 +82,11 @@ fn garbage_and_frames_above_the_limit_end_the_connection_and_are_counted() {
             is_served(&mut other, 10 + round).await;
         }
         wait_for(ports[0], &turned_away("malformed"), |count| count == before).await;
-        // A client that disconnects within a frame has sent nothing wrong.
+        // A client that disconnects in the middle of a frame has not sent anything invalid.
         let mut connection = client_connection(&cluster).await;
         connection.write_all(&no_call[..6]).await.expect("it is open");
         drop(connection);
-        // A client that disconnects before the answer has sent nothing wrong either. The system
-        // resets its connection.
+        // Neither has a client that disconnects before the response. The system resets its connection.
         let mut hasty = wire::transport::<Response<LockServiceResponse>, _>(client_connection(&cluster).await);
         let message = LockServiceRequest::Status {};
         hasty.send(ClientMessage::Request(Request { context: context(), id: 0, message })).await.expect("it is open");
@@ -136,8 +135,7 @@ fn a_client_that_never_reads_its_answers_is_disconnected_and_counted() {
         for id in 0..800 {
             let message = LockServiceRequest::Query { query: query.clone() };
             let request = ClientMessage::Request(Request { context: context(), id, message });
-            // This ends when a message cannot be sent, because the client's own buffer is limited
-            // too.
+            // The loop ends when a message cannot be sent, because the client's own buffer is bounded too.
             match tokio::time::timeout(Duration::from_secs(1), silent.send(request)).await {
                 Ok(Ok(())) => {}
                 _ => break,

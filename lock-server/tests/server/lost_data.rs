@@ -47,7 +47,7 @@ async fn server_after(cluster: &Cluster, command: Vec<u8>) -> Server {
         let flags = CommonSettings { id: Some(1), cluster: list, data_dir, ..CommonSettings::default() };
         let (settings, ()) = PROGRAM.resolve(flags, None, |_| Ok(())).expect("valid");
         match Server::start(settings).await {
-            // A child that another test starts shares this process's lock of the store until its exec.
+            // A child process started by another test shares this process's lock on the store until it calls exec.
             Err(error) if format!("{error:?}").contains("Locked") => tokio::time::sleep(POLL).await,
             started => break started.expect("started"),
         }
@@ -109,7 +109,7 @@ fn after_a_return_to_an_older_copy_tokens_rise_and_the_member_with_the_lost_entr
             signal(cluster.pid(2), Signal::CONT);
             cluster.kill(3);
             let lost = grant(&cluster, "a").await;
-            // Ticks follow the grant. The first change of the note may still be of an entry before it.
+            // Ticks follow the grant. The note's first change may still belong to an entry before it.
             for _ in 0..2 {
                 let note = || std::fs::read(cluster.data_dir(1).join("committed")).ok();
                 let before = note();

@@ -1,6 +1,6 @@
 //! Lock servers as processes, over loopback.
 //!
-//! This is one program, because each further one would take as long to compile.
+//! This is a single test binary, because each additional one would take just as long to compile.
 
 mod alerts;
 mod blocked_output;

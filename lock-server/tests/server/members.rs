@@ -1,4 +1,4 @@
-//! Changes of the members while real processes serve.
+//! Membership changes while real processes are serving.
 
 use std::assert_matches;
 use std::process::ExitStatus;
@@ -9,7 +9,7 @@ use lock_protocol::{MemberChange, MemberStatus, Refusal, Role};
 
 const LONG: Duration = Duration::from_secs(60);
 
-/// Asks the current primary until the change is made or finally refused.
+/// Asks the current primary until the change is made or definitively rejected.
 pub(crate) async fn change(cluster: &Cluster, change: MemberChange) -> Result<u64, Refusal> {
     let started = Instant::now();
     loop {
@@ -23,7 +23,7 @@ pub(crate) async fn change(cluster: &Cluster, change: MemberChange) -> Result<u6
     }
 }
 
-/// Waits until the status of a member has this property.
+/// Waits until a member's status satisfies the predicate.
 pub(crate) async fn status_with(cluster: &Cluster, id: usize, what: impl Fn(&MemberStatus) -> bool) -> MemberStatus {
     let started = Instant::now();
     loop {
@@ -147,7 +147,7 @@ fn a_successor_with_the_old_list_has_the_new_address_and_the_replaced_member_sto
         cluster.kill(3);
         let new = cluster.endpoints[3].to_string();
         let replace = MemberChange::Replace { member: 3, address: new.clone() };
-        // On a busy machine, the primary may not have heard the other member recently.
+        // On a busy machine, the primary may not have heard from the other member recently.
         while change(&cluster, replace.clone()).await.is_err_and(|why| why.to_string().contains("not a majority")) {}
         let [old_dir, new_dir] = [3, 4].map(|id| cluster.data_dir(id).display().to_string());
         let arguments = cluster.arguments(3).into_iter().map(|argument| argument.replace(&old_dir, &new_dir));

@@ -36,7 +36,7 @@ async fn start(count: usize, flags: &[&str]) -> (Secured, Vec<u16>, Client) {
     (secured, ports, client)
 }
 
-/// Waits until the member is ready. Returns all pages of metrics up to the first complete one after that.
+/// Waits until the member is ready. Returns every metrics page up to the first complete one after that.
 async fn ready(port: u16) -> Vec<String> {
     let mut pages = Vec::<String>::new();
     let is_ready = |page: &String| sample(page, "plumeria_ready") == Some(1.0) && page.contains("plumeria_marks ");
@@ -173,7 +173,7 @@ fn a_restarted_primary_or_backup_counts_only_new_events() {
             secured.cluster.spawn(id);
             assert!(ready(port).await.iter().all(|page| sample(page, failures).is_none_or(|count| count == 0.0)));
             let client = secured.connect(secured.issue(TEAM)).await;
-            // A backup begins to count shortly after it is ready.
+            // A backup starts counting shortly after it is ready.
             for nonce in 2.. {
                 assert!(nonce < 5000, "the member counts nothing");
                 call(client.service.close(context(), client.open(nonce).await))

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use crate::cluster::{Client, Cluster, DEADLINE, run};
 
-/// Starts a collector on loopback. Returns its address and the bodies of its requests. It answers
-/// with these statuses in turn, and then always with the last one.
+/// Starts a collector on loopback, and returns its address and the bodies of its requests. It responds with these
+/// statuses in turn, and then keeps repeating the last one.
 fn collector(statuses: &'static [&'static str]) -> (String, Receiver<Vec<u8>>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = listener.local_addr().expect("its address").to_string();
@@ -27,7 +27,7 @@ fn collector(statuses: &'static [&'static str]) -> (String, Receiver<Vec<u8>>) {
     (address, bodies)
 }
 
-/// Reads one export of spans and answers it.
+/// Reads one span export and responds to it.
 fn take(stream: TcpStream, status: &str) -> std::io::Result<Vec<u8>> {
     let mut reader = BufReader::new(stream);
     let mut head = Vec::new();
@@ -125,7 +125,7 @@ fn has(attributes: &[(String, String)], key: &str, value: &str) -> bool {
     attributes.iter().any(|(found, is)| found == key && is == value)
 }
 
-/// Starts a member that exports its spans at once.
+/// Starts a member that exports its spans immediately.
 async fn exporting(address: &str, variables: &[(&str, &str)]) -> Cluster {
     let mut cluster = Cluster::stopped(1);
     cluster.environment.extend(variables.iter().map(|(name, value)| (name.to_string(), value.to_string())));
@@ -234,7 +234,7 @@ fn a_collector_on_one_address_of_its_name_gets_spans() {
     run(async {
         let (address, bodies) = collector(&["200 OK"]);
         let port = address.rsplit(':').next().expect("a port");
-        // localhost may be ::1 first, where no process listens.
+        // localhost may resolve to ::1 first, where nothing is listening.
         let _cluster = exporting(&format!("localhost:{port}"), &[]).await;
         bodies.recv_timeout(DEADLINE).expect("an export");
     });

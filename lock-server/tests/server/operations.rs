@@ -1,4 +1,4 @@
-//! Reports of a member to monitoring and to the service manager.
+//! What a member reports to monitoring and to the service manager.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use test_cluster::wait::until;
 use tokio::net::TcpStream;
 
-/// Waits until a path is answered with this status. Returns the body.
+/// Waits until a path responds with this status. Returns the body.
 async fn wait_for_status(port: u16, path: &str, status: &str) -> String {
     let started = Instant::now();
     loop {
@@ -35,7 +35,7 @@ fn a_pause_shows_in_the_metric_of_the_election_timeout_and_in_the_log() {
             cluster.spawn(id);
         }
         wait_for_status(ports[0], "/readyz", "200").await;
-        // A busy machine can prolong a pause until it does not count, so the test makes more than the two it needs.
+        // A busy machine can stretch a pause until it no longer counts, so the test makes more than the two it needs.
         for _ in 0..4 {
             signal(cluster.pid(1), Signal::STOP);
             tokio::time::sleep(Duration::from_millis(500)).await;
@@ -132,14 +132,14 @@ fn the_guide_lists_exactly_the_metrics_of_the_page() {
         .lines()
         .filter_map(|line| {
             let cells: Vec<&str> = line.strip_prefix("| `plumeria_")?.trim_end_matches(" |").split(" | ").collect();
-            // The table of alerts has other columns.
+            // The alerts table has different columns.
             let [name, kind, help] = cells[..] else { return None };
             Some((format!("plumeria_{}", name.trim_end_matches('`')), kind.to_owned(), help.to_owned()))
         })
         .collect();
     run(async {
         let (_cluster, ports) = started(1).await;
-        // A busy member leaves out the metrics of its lock table.
+        // A busy member omits its lock table metrics.
         wait_for(ports[0], "plumeria_terms_total", |_| true).await;
         let (_, page) = get(ports[0], "/metrics").await;
         let mut on_page = Vec::new();
@@ -188,13 +188,13 @@ fn wrong_and_silent_requests_for_metrics_do_not_disturb_the_member() {
             (&b"GET / HTTP/1.1\r\nConnection: close\r\n\r\n"[..], "HTTP/1.1 404 "),
             (b"POST /metrics HTTP/1.1\r\nConnection: close\r\nContent-Length: 0\r\n\r\n", "HTTP/1.1 405 "),
             (b"\xff\xfe\r\n\r\n", "HTTP/1.1 400 "),
-            // The longest possible request, without an end.
+            // The longest possible request, left unterminated.
             (&[b'a'; 8 << 10], "HTTP/1.1 431 "),
         ] {
             let answer = ask(ports[0], request).await.expect("an answer");
             assert!(answer.starts_with(expected), "{answer}");
         }
-        // Silent connections occupy all places until they are closed.
+        // Silent connections occupy all slots until they are closed.
         let mut silent = Vec::new();
         for _ in 0..16 {
             silent.push(TcpStream::connect(("127.0.0.1", ports[0])).await.expect("connected"));
@@ -212,7 +212,7 @@ fn refused_connections_are_counted_by_reason() {
         let (cluster, ports) = started(1).await;
         let port: u16 =
             cluster.endpoints[0].to_string().rsplit(':').next().and_then(|port| port.parse().ok()).expect("a port");
-        // Longer than a hello, so that the member refuses it at once.
+        // Longer than a hello, so that the member rejects it immediately.
         drop(ask(port, &[b'x'; 4096]).await);
         wait_for(ports[0], "plumeria_connections_refused_total{reason=\"malformed\"}", |count| count == 1.0).await;
         let stranger = wire::Hello { role: wire::Role::Client, cluster: 7, sender: 0, secret: 0 };
@@ -221,7 +221,7 @@ fn refused_connections_are_counted_by_reason() {
     });
 }
 
-/// Returns the reports to the service manager, up to the first one with this property.
+/// Returns the reports to the service manager, up to the first one that satisfies the predicate.
 fn reports(manager: &UnixDatagram, expected: impl Fn(&str) -> bool) -> Vec<String> {
     let mut received = Vec::new();
     let mut datagram = [0; 4096];
@@ -232,7 +232,7 @@ fn reports(manager: &UnixDatagram, expected: impl Fn(&str) -> bool) -> Vec<Strin
     received
 }
 
-/// Plays the service manager of a cluster, with a watchdog.
+/// Acts as a cluster's service manager, with a watchdog.
 fn manage(cluster: &mut Cluster) -> UnixDatagram {
     let name = format!("plumeria-test-{}", cluster.endpoints[0]);
     let address = SocketAddr::from_abstract_name(&name).expect("a name");

@@ -1,5 +1,4 @@
-//! The HTTP of probes and scrapers: HEAD, keep-alive, HTTP/1.0, and answers while the store is
-//! opened.
+//! HTTP as probes and scrapers use it: HEAD, keep-alive, HTTP/1.0, and responses while the store is being opened.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +8,7 @@ use lock_protocol::{Command, LOCK_SET_MAX, LockSet, Mode};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// Reads an answer without a body.
+/// Reads a response without a body.
 async fn read_head(connection: &mut TcpStream) -> String {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -61,15 +60,15 @@ fn a_member_that_opens_its_store_is_alive_and_not_ready() {
     run(async {
         let (mut cluster, ports) = started(1).await;
         let mut client = Client::open(&cluster, Duration::from_secs(3600)).await;
-        // A log that takes a while to read. Sets fill it with few flushes.
+        // Build a log that takes a while to read. Lock sets fill it with few flushes.
         for set in 0..50 {
             let lock = |number| (name(&format!("{set}/{number}/{}", "x".repeat(200))), Mode::Exclusive);
             let set = LockSet::new((0..LOCK_SET_MAX).map(lock)).expect("a set");
             client.ask(Command::AcquireAll { set }).await;
         }
         cluster.kill(1);
-        // Restarts the member until a request arrives while the store is opened. How long that
-        // takes depends on the machine.
+        // Restart the member until a request arrives while the store is being opened. How long that takes depends on
+        // the machine.
         let begun = Instant::now();
         loop {
             cluster.spawn(1);

@@ -1,4 +1,4 @@
-//! Reservations at a member with a rules file or the built-in rules.
+//! Reservations on a member with a rules file or the built-in rules.
 
 use std::assert_matches;
 
@@ -72,7 +72,7 @@ fn under_the_built_in_rules_a_take_over_never_replaces_a_reservation_that_anothe
         let shop = secured.connect(secured.issue("shop")).await;
         let mail = secured.connect(secured.issue("mail")).await;
 
-        // In each round, a reservation of `shop` is released and `mail` reserves the lock, while `shop` takes it over.
+        // In each round, `shop`'s reservation is released and `mail` reserves the lock, while `shop` takes it over.
         for _ in 0..50 {
             let first = ask(&shop, take("ann", TakeOver::Never)).await.expect("the lock is free");
             let (of_shop, _, of_mail) = tokio::join!(

@@ -14,7 +14,7 @@ const SUCCESSOR: usize = 4;
 /// Long enough for the primary to give a silent member's slot to a new store.
 const ABSENCE: Duration = Duration::from_secs(4);
 
-/// Waits until this process is one of three members in sync.
+/// Waits until this process is one of three in-sync members.
 async fn until_joined(cluster: &Cluster, id: usize) {
     status_with(cluster, id, |status| status.role != Role::Unlisted && in_sync(&[1, 2, 3])(status)).await;
 }
@@ -33,7 +33,7 @@ async fn replace(cluster: &Cluster, member: u64, process: usize) -> u64 {
     loop {
         match change(cluster, replacement(cluster, member, process)).await {
             Ok(view) => return view,
-            // On a busy machine, the primary may not have heard the other member recently.
+            // On a busy machine, the primary may not have heard from the other member recently.
             Err(refusal) => assert!(refusal.to_string().contains("not a majority"), "{refusal}"),
         }
     }
@@ -61,7 +61,7 @@ async fn with_retired_host(durability: &str) -> Cluster {
     cluster
 }
 
-/// Leaves the retired host time to take the slot, and checks that it has not.
+/// Gives the retired host time to take the slot, and checks that it has not.
 async fn assert_retired_host_waits(cluster: &Cluster) {
     status_with(cluster, 3, |_| true).await;
     tokio::time::sleep(ABSENCE).await;
@@ -91,7 +91,7 @@ fn a_retired_host_that_returns_empty_does_not_push_out_its_successor() {
     });
 }
 
-/// In `epoch-ss`, the retired host has lost only its log. It knows the cluster, and asks to join all the time.
+/// In `epoch-ss`, the retired host has only lost its log. It knows the cluster, and keeps asking to join.
 #[test]
 fn a_retired_host_that_knows_the_view_waits_while_its_successor_is_missing_paused_or_empty() {
     run(async {

@@ -184,7 +184,7 @@ fn a_new_primary_repeats_the_revokes_of_the_old_one() {
         let primary = cluster.primary().await;
         assert_eq!(holder.attach(&cluster.endpoints[primary - 1]).await, Ok(true));
         holder.hears_revoke("orders/1", grant).await;
-        // The answer to a keep-alive contains it, too, in case the notice is lost.
+        // The keep-alive response contains it too, in case the notice is lost.
         let renewed = holder.keep_alive().await.expect("alive");
         assert_matches!(&renewed.notices[..], [Notice::Revoke { token, .. }] if *token == grant, "{renewed:?}");
         assert!(!renewed.more);
@@ -209,7 +209,7 @@ fn a_revoke_is_repeated_until_the_lock_is_released() {
             .await;
         holder.release("orders/1", grant).await;
         let second = waiter.hears_grant("orders/1").await;
-        // No other session waits for it.
+        // No other session is waiting for it.
         assert_eq!(waiter.keep_alive().await.expect("alive").notices, []);
         assert!(second > grant);
     });
@@ -305,7 +305,7 @@ fn a_client_that_leaves_during_a_backup_does_not_block_the_next_one() {
         drop(first);
         let left = Instant::now();
         while begin().await.1.is_err() {
-            // The backup of a silent client ends after 20 s.
+            // A silent client's backup is abandoned after 20 s.
             assert!(left.elapsed() < Duration::from_secs(10), "its place is not free");
         }
     });
@@ -342,7 +342,7 @@ fn a_backup_waits_for_a_next_view_before_it_sends_a_session_back_to_its_primary(
     run(async {
         let cluster = Cluster::start(3).await;
         let client = Client::open(&cluster, LONG).await;
-        // In the first second of a view, the backup answers at once.
+        // In the first second of a view, the backup answers immediately.
         tokio::time::sleep(Duration::from_millis(1500)).await;
         let primary = cluster.primary().await;
         let began = Instant::now();

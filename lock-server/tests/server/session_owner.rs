@@ -1,5 +1,5 @@
-//! With TLS, a session can be used only by the client that opened it. Real members, certificates
-//! and sockets.
+//! With TLS, a session can only be used by the client that opened it. These tests use real members, certificates and
+//! sockets.
 
 use std::assert_matches;
 
@@ -57,7 +57,7 @@ fn a_client_with_another_certificate_can_neither_use_nor_end_a_session_before_an
 #[test]
 fn a_client_with_a_renewed_certificate_continues_its_session() {
     run(async {
-        // One member, because a new primary would first need the nonce.
+        // Use a single member, because a new primary would first need the nonce.
         let secured = Secured::start(Cluster::stopped(1));
         let client = secured.connect(secured.issue("indexer-7")).await;
         let session = client.open(7).await;

@@ -1,4 +1,4 @@
-//! `lock-server setup`. The tests of `lockctl init` start members from its directories.
+//! `lock-server setup`. The `lockctl init` tests start members from its directories.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -9,14 +9,14 @@ use crate::cluster::{directory, output};
 
 const THREE: &str = "1=10.0.0.1:7101,2=db2.example:7101,3=[fd00::3]:7101/witness";
 
-/// Returns whether it has succeeded, and all that it has printed.
+/// Returns whether it succeeded, and everything it printed.
 fn setup(dir: &Path, flags: &str) -> (bool, String) {
     let dir = dir.display().to_string();
     let ended = output(&["setup", &dir].into_iter().chain(flags.split(' ')).collect::<Vec<_>>());
     (ended.status.success(), String::from_utf8_lossy(&[ended.stdout, ended.stderr].concat()).into_owned())
 }
 
-/// What `check-config` says about a member's directory in the place of /etc/plumeria.
+/// What `check-config` says about a member's directory when it stands in for /etc/plumeria.
 fn check(dir: &Path) -> String {
     let text = fs::read_to_string(dir.join("plumeria.toml")).expect("read");
     let file = dir.join("checked.toml");
@@ -118,7 +118,7 @@ fn what_no_member_could_start_with_is_refused_before_a_file_is_written() {
     }
 }
 
-/// Runs a directory's script with `etc` in the place of /etc/plumeria, and without users and services.
+/// Runs a directory's script with `etc` in place of /etc/plumeria, and without users or services.
 fn install(dir: &Path, etc: &Path) -> String {
     let script = fs::read_to_string(dir.join("install")).expect("read");
     assert!(script.contains("\nto=/etc/plumeria\n"), "the script would write to another directory");

@@ -1,4 +1,4 @@
-//! Several sessions on one connection, and the limit on connections.
+//! Several sessions on one connection, and the connection limit.
 
 use std::assert_matches;
 use std::time::Duration;

@@ -16,7 +16,7 @@ use crate::cluster::{Binary, Client, Cluster, DEADLINE, call, context, free_port
 
 const LONG: Duration = Duration::from_secs(600);
 
-/// Returns a connection and the member that has welcomed it. Without `wanted`, this is an ordinary dial.
+/// Returns a connection and the member that accepted it. Without `wanted`, this is an ordinary dial.
 async fn dial_wanting(
     tls: Option<&Tls>,
     at: &Endpoint,
@@ -27,7 +27,7 @@ async fn dial_wanting(
     Ok((LockServiceClient::new(Default::default(), wire::transport(connection)).spawn(), member as usize))
 }
 
-/// Gives each member a forwarding port that allows spare connections, and returns those.
+/// Gives each member a forwarding port that allows spare connections, and returns those ports.
 fn add_forwarding(cluster: &mut Cluster) -> Vec<Endpoint> {
     let addresses: Vec<_> = free_ports(cluster.extra.len()).iter().map(|port| format!("127.0.0.1:{port}")).collect();
     for (extra, address) in cluster.extra.iter_mut().zip(&addresses) {
@@ -36,7 +36,7 @@ fn add_forwarding(cluster: &mut Cluster) -> Vec<Endpoint> {
     addresses.iter().map(|address| address.parse().expect("an address")).collect()
 }
 
-/// Waits until an ordinary dial of member 3, a witness, reaches the primary. Then dials it for spare connections.
+/// Waits until an ordinary dial to member 3, a witness, reaches the primary. Then dials it for spare connections.
 async fn assert_only_the_wanted_member_answers(tls: Option<&Tls>, port: &Endpoint, metrics: u16) {
     while !dial_wanting(tls, port, &[]).await.is_ok_and(|(_, member)| member != 3) {}
 
@@ -110,7 +110,7 @@ fn check_config_warns_of_forward_spares_without_a_forwarding_port() {
     }
 }
 
-/// A server that takes 64 client connections.
+/// A server that accepts 64 client connections.
 #[derive(Default)]
 struct FewFiles;
 

@@ -1,4 +1,4 @@
-//! Transfers and claims at a member with access rules.
+//! Transfers and claims on a member with access rules.
 
 use std::assert_matches;
 
@@ -105,7 +105,8 @@ fn a_transfer_and_a_claim_each_take_one_op() {
         let mut user = User::open(&secured, "shop", 1).await;
         let mut held = token(&user.client.acquire(user.session, 1, "a/1").await.expect("an outcome"));
         user.number = 1;
-        // Tokens count ops. A tick can add one to a round, but an additional op of the calls would be in all rounds.
+        // Tokens count ops. A tick can add one op to a round, but an extra op from the calls would show up in every
+        // round.
         let mut ops = Vec::new();
         while ops.last() != Some(&2) {
             assert!(ops.len() < 100, "{ops:?}");

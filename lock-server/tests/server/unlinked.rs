@@ -1,4 +1,4 @@
-//! Data directories that are deleted under running members.
+//! Data directories that are deleted while their members are running.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ fn members_whose_directories_are_deleted_say_so_and_keep_their_locks_through_a_r
         let held = token(&holder.acquire("a").await);
         for id in 1..=3 {
             wait_for(ports[id - 1], "plumeria_ready", |ready| ready == 1.0).await;
-            // The member can add a file meanwhile.
+            // The member may add a file in the meantime.
             while std::fs::remove_dir_all(cluster.data_dir(id)).is_err() {}
         }
         for (id, &port) in (1..).zip(&ports) {

@@ -1,4 +1,4 @@
-//! The version and the list of a session's waits.
+//! The version and list of a session's waits.
 
 use std::time::Duration;
 

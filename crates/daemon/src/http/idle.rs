@@ -1,5 +1,5 @@
-//! Connections without a request under way. A server at its limit closes the oldest one, so that idle
-//! callers cannot keep others out.
+//! Tracks connections with no request in flight. A server at its connection limit closes the oldest one, so that idle
+//! callers cannot lock others out.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -11,11 +11,11 @@ use hyper::body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-/// Time for which a connection is safe after its start or its last answer. The caller's next request
+/// How long a connection is protected from eviction after it opens or sends a response, since the caller's next request
 /// may be on its way.
 const IDLE_MIN: Duration = Duration::from_secs(1);
 
-/// Start of the idle time, and the number of the connection.
+/// When the connection became idle, and its number.
 type Since = (Instant, u64);
 
 /// The idle connections of one server, oldest first.
@@ -23,14 +23,14 @@ type Since = (Instant, u64);
 pub(super) struct IdleConnections(Arc<Mutex<BTreeMap<Since, Arc<Notify>>>>);
 
 impl IdleConnections {
-    /// Adds a new connection with a unique number.
+    /// Registers a new connection. `number` must be unique.
     pub(super) fn add(&self, number: u64) -> Arc<Tracked> {
         let tracked = Tracked { all: self.clone(), number, since: Mutex::new(None), close: Arc::default() };
         tracked.set_idle(true);
         Arc::new(tracked)
     }
 
-    /// Asks the oldest one to close. Returns false if none has been idle for long enough.
+    /// Asks the oldest idle connection to close. Returns false if none has been idle long enough.
     pub(super) fn close_oldest(&self) -> bool {
         let mut all = self.0.lock();
         let Some(oldest) = all.first_entry() else { return false };
@@ -43,7 +43,7 @@ impl IdleConnections {
     }
 }
 
-/// One connection.
+/// The tracking state of one connection.
 #[derive(Debug)]
 pub(super) struct Tracked {
     all: IdleConnections,
@@ -84,7 +84,7 @@ impl Drop for Tracked {
     }
 }
 
-/// A request under way.
+/// Marks a request as in flight.
 pub(super) struct Busy(Arc<Tracked>);
 
 impl Drop for Busy {
@@ -93,7 +93,7 @@ impl Drop for Busy {
     }
 }
 
-/// The body of an answer. Its connection is busy until the body is sent.
+/// A response body that keeps its connection busy until it has been sent.
 pub(super) struct BusyBody<B> {
     body: Pin<Box<B>>,
     _busy: Busy,

@@ -1,4 +1,4 @@
-//! An HTTP/1 server whose callers cannot use up the memory or the file descriptors of the program.
+//! An HTTP/1 server that keeps callers from exhausting the process's memory or file descriptors.
 
 mod idle;
 
@@ -25,36 +25,35 @@ use wire::{Connection, Listener};
 
 use self::idle::{BusyBody, IdleConnections};
 
-/// Longest TLS handshake. It allows for round trips of a second and some lost packets.
+/// TLS handshake timeout. It allows for one-second round trips and some packet loss.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause after the system refused to accept a connection, for example because no file descriptor is
-/// left.
+/// How long to pause after `accept` fails, for example when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// The limits of a server.
+/// A server's resource limits.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// Number of connections at the same time. A further one replaces the connection that has been
-    /// idle longest. If none is idle, it is closed unanswered.
+    /// Maximum number of concurrent connections. At the limit, a new connection replaces the one that has been idle
+    /// longest, or is closed without a response if none is idle.
     pub connections_max: usize,
-    /// Timeout for the line and headers of a request. It also limits how long a connection is idle.
+    /// Timeout for reading the request line and headers. It also serves as the idle timeout.
     pub head_timeout: Duration,
-    /// Size of the line and headers of a request. At least 8192.
+    /// Maximum size of the request line and headers. Must be at least 8192.
     pub head_max_bytes: usize,
-    /// Time in which a caller must read at least one byte of its answer.
+    /// How long a caller may go without reading any of its response.
     pub unread_max: Duration,
-    /// Time after which a connection is closed. A request that is under way is still answered.
+    /// Maximum age of a connection. A request in flight still gets its response.
     pub lifetime: Option<Duration>,
-    /// Whether a caller that has closed its side still gets its answer. Otherwise the future of the
-    /// answer is dropped.
+    /// Whether a caller that has half-closed the connection still gets its response. If not, the response future is
+    /// dropped.
     pub half_close: bool,
 }
 
 /// Returns the TLS settings for a new connection.
 pub type TlsSource = Arc<dyn Fn() -> Arc<ServerConfig> + Send + Sync>;
 
-/// Answers requests until the future is dropped, which also ends the answers under way. Each
-/// request has a [`Caller`] among its extensions.
+/// Serves requests until the future is dropped, which also aborts responses in flight. Each request carries a
+/// [`Caller`] in its extensions.
 pub async fn serve<A, F, B>(listener: Listener, limits: Limits, tls: Option<TlsSource>, answer: A)
 where
     A: Fn(Request<Incoming>) -> F + Send + Sync + 'static,
@@ -74,16 +73,16 @@ where
             }
         };
 
-        // Finished tasks stay in the set until they are joined, and must not count for the limit.
+        // Finished tasks stay in the set until they are joined, and must not count towards the limit.
         while connections.try_join_next().is_some() {}
         if connections.len() >= limits.connections_max {
             // At the limit, a new connection replaces the one that has been idle for the longest time.
             let has_made_room = idle.close_oldest();
             if !has_made_room {
-                // Dropping the new connection closes it unanswered.
+                // Dropping the new connection closes it without a response.
                 continue;
             }
-            // Waits until a task has ended and freed its file descriptor, before the next `accept` takes one.
+            // Wait for a task to finish and free its file descriptor before the next `accept` takes one.
             connections.join_next().await;
         }
 
@@ -93,7 +92,8 @@ where
         let tls = tls.clone();
         let tracked = idle.add(number);
 
-        // The connection counts as busy from a request until its answer is sent, so no new one replaces it then.
+        // The connection counts as busy from the request until the response is sent, so it cannot be evicted in
+        // between.
         let tracked_for_requests = Arc::clone(&tracked);
         let answer = move |mut request: Request<Incoming>| {
             request.extensions_mut().insert(caller.clone());
@@ -119,7 +119,7 @@ where
     }
 }
 
-/// Answers the requests of one connection until it ends, or until [`Limits::lifetime`] is over.
+/// Serves requests on one connection until it closes or reaches [`Limits::lifetime`].
 async fn answer_all<F, B>(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     limits: Limits,
@@ -142,7 +142,7 @@ async fn answer_all<F, B>(
         log_error(result);
         return;
     }
-    // A request that is under way is still answered.
+    // A request in flight still gets its response.
     serving.as_mut().graceful_shutdown();
     log_error(serving.await);
 }
@@ -153,9 +153,8 @@ fn log_error(result: hyper::Result<()>) {
     }
 }
 
-/// Raises the limit on open files as far as the system allows. Returns the number of connections
-/// that leave `reserved` file descriptors to the rest of the program: at most `wanted`, and at
-/// least 1.
+/// Raises the open-file limit as far as the system allows. Returns how many connections fit while leaving `reserved`
+/// file descriptors for the rest of the process: at most `wanted`, and at least 1.
 pub fn connections_for(reserved: u64, wanted: usize) -> usize {
     let free = raise_file_limit().saturating_sub(reserved);
     usize::try_from(free).unwrap_or(usize::MAX).min(wanted).max(1)
@@ -163,7 +162,7 @@ pub fn connections_for(reserved: u64, wanted: usize) -> usize {
 
 /// Raises the limit on open files as far as the system allows, and returns the limit.
 pub fn raise_file_limit() -> u64 {
-    /// `OPEN_MAX` of macOS, which has no hard limit, but can refuse a higher soft limit.
+    /// `OPEN_MAX` on macOS, which has no hard limit but may reject a soft limit above this.
     const OPEN_MAX: u64 = 10_240;
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let current = maximum.or(current.map(|current| current.max(OPEN_MAX)));
@@ -186,8 +185,8 @@ impl Caller {
         self.accepted_at
     }
 
-    /// Returns whether the caller has closed its side of the connection. On systems other than
-    /// Linux, this is known only after the server has read all that the caller sent.
+    /// Returns whether the caller has closed its side of the connection. Except on Linux, this is only known once the
+    /// server has read everything the caller sent.
     pub fn has_closed(&self) -> bool {
         self.connection.upgrade().is_none_or(|connection| crate::platform::has_closed(&*connection.lock()))
     }
@@ -237,7 +236,7 @@ mod tests {
         half_close: true,
     };
 
-    /// Starts a server that answers whether the caller has closed its side.
+    /// Starts a server that reports whether the caller has closed its side.
     async fn start(limits: Limits) -> SocketAddr {
         let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("a free port");
         let address = listener.address().expect("a port");
@@ -254,7 +253,7 @@ mod tests {
         address
     }
 
-    /// Returns all that the server sends until it closes the connection.
+    /// Returns everything the server sends before it closes the connection.
     async fn ask(mut connection: TcpStream, request: &str) -> String {
         drop(connection.write_all(request.as_bytes()).await);
         let mut answer = String::new();

@@ -1,4 +1,4 @@
-//! Further conditions of a query, and the position at which a page of records ends.
+//! Additional query filters, and the position that marks the end of a page of records.
 
 use std::fmt;
 use std::str::FromStr;

@@ -1,4 +1,4 @@
-//! The form of a record in files and in JSON output. The keys are promised to programs.
+//! How a record appears in files and JSON output. The keys are a stable interface for scripts.
 
 use serde::{Deserialize, Serialize};
 
@@ -47,13 +47,13 @@ struct BlockerJson {
 }
 
 impl RecordJson {
-    /// A record with the name in the certificate of its session. That name is empty without TLS.
+    /// Combines a record with the name in its session's certificate, which is empty without TLS.
     #[doc(hidden)]
     pub fn with_identity(record: Record, identity: String) -> Self {
         RecordJson { identity, ..record.into() }
     }
 
-    /// The reverse of [`RecordJson::with_identity`].
+    /// The inverse of [`RecordJson::with_identity`].
     #[doc(hidden)]
     pub fn into_parts(mut self) -> (Record, String) {
         let identity = std::mem::take(&mut self.identity);

@@ -1,7 +1,7 @@
 //! The history: long holds, long waits, losses, forced releases and runs.
 //!
-//! Each member keeps its own history and answers a [`HistoryQuery`] alone, also without a primary.
-//! A client asks all members and merges their pages. Times are in ms since 1970, by the member's clock.
+//! Each member keeps its own history and answers a [`HistoryQuery`] by itself, even without a primary. A client queries
+//! all members and merges their pages. Times are in ms since 1970, by the member's clock.
 
 mod filter;
 mod json;
@@ -21,7 +21,7 @@ pub use selection::Selection;
 /// Maximum number of records in a [`HistoryPage`].
 pub const RECORDS_MAX: usize = 1000;
 
-/// Most gaps in a [`HistoryPage`]. A member joins the oldest gaps to stay within it.
+/// Maximum number of gaps in a [`HistoryPage`]. A member merges the oldest gaps to stay within it.
 pub const GAPS_MAX: usize = 100;
 
 /// Maximum number of blockers in a [`Record`].

@@ -1,36 +1,36 @@
-//! A time in which no primary served, and what it meant for the leases in use.
+//! Outages, and their impact on the leases in use.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Most outages in an answer. It has the latest ones.
+/// Maximum number of outages in a response, which contains the most recent ones.
 pub const OUTAGES_MAX: usize = 100;
 
-/// A time in which no primary served. The fields are also the keys in files and in JSON output.
+/// A period without an active primary. The field names are also the keys in files and JSON output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Outage {
-    /// Time at which the last primary stopped serving.
+    /// When the previous primary stopped being active.
     pub start_ms: u64,
-    /// Time at which a primary served again.
+    /// When a primary became active again.
     pub end_ms: u64,
-    /// Whether the true start can be later.
+    /// Whether the actual start may be later.
     pub start_estimated: bool,
-    /// Shortest lease of the sessions at the start. `None` without sessions.
+    /// Shortest lease among the sessions open at the start. `None` if there were none.
     pub shortest_lease_ms: Option<u64>,
-    /// Length of the outage, compared with that lease.
+    /// How the outage's length compares with that lease.
     pub impact: Impact,
 }
 
-/// What an outage meant for the holders without an outage grace. Variants are only added at the end.
+/// The impact of an outage on holders without a grace period. New variants are only appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Impact {
     /// The cluster had no sessions.
     NoSessions,
-    /// Each lease was long enough.
+    /// Every lease was long enough.
     Harmless,
-    /// The shortest lease was longer than the outage, but its rest may have been too short.
+    /// The shortest lease was longer than the outage, but its remaining time may have been too short.
     LeaseAtRisk,
     /// The outage was longer than the shortest lease.
     LeaseExceeded,

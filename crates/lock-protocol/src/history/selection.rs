@@ -1,7 +1,7 @@
-//! Chooses the records that answer a query. Members and clients use the same rules.
+//! Selects the records that answer a query. Members and clients use the same rules.
 //!
-//! Each member writes its own history, so a selection can get several *copies* of one record. A record's *rank* is the
-//! value by which the answer is ordered, the greatest first.
+//! Each member writes its own history, so a selection can receive several *copies* of one record. A record's *rank* is
+//! the value that the response is sorted by, highest first.
 //!
 //! A record's *number* is the fencing token of a hold, or the number of the op at which a wait or run began.
 
@@ -11,50 +11,51 @@ use std::collections::BTreeSet;
 use super::{Ended, HistoryFilter, HistoryQuery, Kind, Order, RECORDS_MAX, Record};
 use crate::{Resource, SessionId};
 
-/// The first records in the order of a query, each of them once.
+/// The top records in a query's sort order, without duplicates.
 #[derive(Clone, Debug)]
 pub struct Selection {
     query: HistoryQuery,
     filter: HistoryFilter,
-    /// Beginnings of the names that the client may list. `None` if it may list all names of the query.
+    /// Name prefixes that the client may list. `None` if it may list every name the query matches.
     listable: Option<Vec<String>>,
     records: Vec<Record>,
-    /// Rank of the last record within the limit, once further records have matched.
+    /// Rank of the last record within the limit, once the limit has been exceeded.
     least: Option<u64>,
 }
 
 impl Selection {
-    /// A selection without records.
+    /// Creates an empty selection.
     pub fn new(query: HistoryQuery) -> Self {
         Selection::filtered(query, HistoryFilter::default(), None)
     }
 
-    /// A selection that takes only the records that pass the filter and have one of the `listable` prefixes.
+    /// Creates a selection that only accepts records that pass the filter and start with one of the `listable`
+    /// prefixes.
     pub fn filtered(query: HistoryQuery, filter: HistoryFilter, listable: Option<Vec<String>>) -> Self {
         Selection { query, filter, listable, records: Vec::new(), least: None }
     }
 
-    /// Whether a record with this name and number can change the answer.
+    /// Whether a record with this name and number could change the result.
     pub fn wants_named(&self, name: &str, number: u64) -> bool {
         if let Some(listable) = &self.listable
             && !listable.iter().any(|prefix| name.starts_with(prefix))
         {
             return false;
         }
-        // With an equal number, the other parts of the position decide. `HistoryFilter::admits` compares those.
+        // If the numbers are equal, the rest of the position decides, which `HistoryFilter::admits` compares.
         if let Some(below) = &self.filter.below
             && number > below.number
         {
             return false;
         }
-        // The number is the rank only in the order by position. `wants` tests the rank in the other orders.
+        // The number is only the rank when sorting by position. For the other orders, `wants` checks the rank.
         match self.least {
             Some(least) if self.filter.by_position => number >= least,
             _ => true,
         }
     }
 
-    /// Whether a record with these facts can change the answer, if the query covers its name.
+    /// Whether a record with this kind and time range could change the result, assuming the query matches its name.
     pub fn wants(&self, kind: Kind, start_ms: u64, end_ms: u64) -> bool {
         let has_wanted_kind = self.query.order == Order::Latest || kind == Kind::Wait;
         let overlaps_query = start_ms <= self.query.until_ms && end_ms >= self.query.since_ms;
@@ -65,7 +66,7 @@ impl Selection {
         has_wanted_kind && overlaps_query && can_be_within_limit
     }
 
-    /// Adds records that match the query. Between two calls, at most twice [`RECORDS_MAX`] are kept.
+    /// Adds records that match the query. At most twice [`RECORDS_MAX`] are kept between calls.
     pub fn add(&mut self, records: impl IntoIterator<Item = Record>) {
         for record in records {
             if self.wants_named(record.resource.name().as_str(), record.number) && self.filter.admits(&record) {
@@ -77,13 +78,13 @@ impl Selection {
         }
     }
 
-    /// The records, and whether further ones match.
+    /// Returns the records, and whether there are more matches.
     pub fn finish(mut self) -> (Vec<Record>, bool) {
         self.trim();
         (self.records, self.least.is_some())
     }
 
-    /// Leaves the best copy of each record, completed from the other copies. Sorts the records by rising position.
+    /// Keeps the best copy of each record, filling in details from the other copies, and sorts by ascending position.
     fn merge_copies(&mut self) {
         self.records.sort_by(|a, b| (identity(a), doubt(a)).cmp(&(identity(b), doubt(b))));
         self.records.dedup_by(|copy, kept| {
@@ -91,7 +92,7 @@ impl Selection {
                 return false;
             }
             if kept.is_start_estimated && !copy.is_start_estimated {
-                // The copy's time comes from another clock, so it can be after the end.
+                // The copy's start time comes from another member's clock, so it may lie after the end.
                 kept.start_ms = copy.start_ms.min(kept.end_ms);
                 kept.is_start_estimated = false;
             }
@@ -102,12 +103,12 @@ impl Selection {
         });
     }
 
-    /// Puts the records into the order of the answer, and drops copies and all records beyond the limit.
+    /// Sorts the records for the response, dropping duplicates and everything beyond the limit.
     fn trim(&mut self) {
         self.merge_copies();
 
-        // A caller that reads page by page sorts by *position*, which begins with the record's number. Unlike a time, a
-        // position is unique and the same on all members, so it can separate two pages.
+        // A paging caller sorts by position, which starts with the record's number. Unlike a timestamp, a position is
+        // unique and the same on all members, so it can mark a page boundary.
         let order = self.query.order;
         let by_position = self.filter.by_position;
         let rank_of =
@@ -119,7 +120,7 @@ impl Selection {
             self.records.sort_by_key(|record| Reverse((rank_of(record), record.number, record.kind)));
         }
 
-        // This order lists only one wait of each lock or semaphore, which is the first after the sort.
+        // This order lists only one wait per lock or semaphore: the first after sorting.
         if order == Order::LongestWaits {
             let mut seen = BTreeSet::new();
             self.records.retain(|record| seen.insert(record.resource.clone()));
@@ -128,8 +129,8 @@ impl Selection {
         let limit = RECORDS_MAX.min(self.query.limit as usize);
         if self.records.len() > limit {
             self.records.truncate(limit);
-            // A later record with a lower rank cannot enter the answer, so callers can skip it. Only a limit of 0
-            // leaves no last record.
+            // A later record with a lower rank cannot make it into the result, so callers can skip it. There is always
+            // a last record unless the limit is 0.
             self.least = Some(self.records.last().map_or(u64::MAX, rank_of));
         }
     }
@@ -142,13 +143,13 @@ fn rank(order: Order, start_ms: u64, end_ms: u64) -> u64 {
     }
 }
 
-/// What all members' copies of a record have in common, in the order of [`super::Position`].
+/// The key that all members' copies of a record share, ordered like [`super::Position`].
 fn identity(record: &Record) -> (u64, SessionId, Kind, &Resource) {
     (record.number, record.session, record.kind, &record.resource)
 }
 
-/// Sort key for the copies of a record, the best first: one with an outcome, then the newest report of an ongoing use.
-/// Among equal copies, the one that was added first is kept, so that most times come from one clock.
+/// Sort key that puts the best copy of a record first: one with an outcome, or else the newest report of an ongoing
+/// one. Ties go to the copy that was added first, so that most timestamps come from the same clock.
 fn doubt(record: &Record) -> Option<Reverse<u64>> {
     (record.outcome == Ended::Ongoing).then_some(Reverse(record.end_ms))
 }

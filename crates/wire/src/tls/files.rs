@@ -1,4 +1,4 @@
-//! Reads the three files of [`Tls`](super::Tls) and checks them as the other side will.
+//! Reads the three [`Tls`](super::Tls) files, and checks them the way the peer will.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -23,13 +23,13 @@ use super::{Sides, TlsError, TlsFiles, any_member_name, member_name};
 use crate::handshake::words;
 use crate::{pem, secret};
 
-/// Largest file that is read. Certificates need a few KiB.
+/// Maximum file size. Certificates only need a few KiB.
 const FILE_MAX_BYTES: u64 = 1 << 20;
 
-/// The cryptography of all TLS connections.
+/// The crypto provider for all TLS connections.
 ///
-/// A failover needs a handshake with every client, and ring takes five times as long for one with P-384 keys. It also
-/// lacks the post-quantum key exchange.
+/// We avoid ring because a failover needs a handshake with every client, and ring takes five times as long for one with
+/// P-384 keys. It also lacks post-quantum key exchange.
 pub fn crypto_provider() -> CryptoProvider {
     aws_lc_rs::default_provider()
 }
@@ -39,7 +39,7 @@ pub(super) fn content(path: &Path, problem: String) -> TlsError {
 }
 
 impl TlsFiles {
-    /// A part with an entry in `texts` is not read from its file.
+    /// A part that has an entry in `texts` is taken from there instead of its file.
     pub(super) fn read(&self, texts: &[Option<String>; 3], member: Option<u64>) -> Result<Sides, TlsError> {
         let [certificate, key, authority] = texts.each_ref().map(Option::as_deref);
         let wrong_authority = |problem: String| content(&self.authority, problem);
@@ -127,11 +127,11 @@ impl TlsFiles {
     }
 }
 
-/// Checks that a new certificate is valid, and that a valid one of the authorities has issued it. Both texts are
-/// in PEM.
+/// Checks that a new certificate is valid, and was issued by one of the authorities that is itself valid. Both
+/// arguments are PEM.
 ///
 /// # Errors
-/// What is wrong with the authority, for people.
+/// Fails with a human-readable description of what is wrong with the authority.
 pub fn check_issued(certificate: &str, authorities: &str) -> Result<(), String> {
     let chain: Vec<_> =
         pem::certificates(certificate.into())?.into_iter().map(|(_, certificate)| certificate).collect();
@@ -143,8 +143,7 @@ pub fn check_issued(certificate: &str, authorities: &str) -> Result<(), String> 
     }
 }
 
-/// Returns the end of a root's validity, if the chain leads to that root. webpki ignores the dates of a root, but
-/// Go's TLS does not.
+/// Returns when a root expires, if the chain leads to that root. webpki ignores a root's dates, but Go's TLS does not.
 fn end_of_issuer(root: &CertificateDer<'static>, chain: &[CertificateDer<'static>]) -> Result<SystemTime, Error> {
     let mut roots = RootCertStore::empty();
     roots.add(root.clone())?;
@@ -154,7 +153,7 @@ fn end_of_issuer(root: &CertificateDer<'static>, chain: &[CertificateDer<'static
     Ok(*validity(std::slice::from_ref(root), &*verifier).end())
 }
 
-/// The first bytes of a SHA-256.
+/// The first bytes of a SHA-256 hash.
 fn fingerprint(roots: &RootCertStore) -> u32 {
     let sorted: BTreeSet<[&[u8]; 2]> =
         roots.roots.iter().map(|root| [&*root.subject, &*root.subject_public_key_info]).collect();
@@ -167,7 +166,7 @@ fn fingerprint(roots: &RootCertStore) -> u32 {
 /// Reads a certificate with its intermediate certificates, and its private key, from PEM files.
 ///
 /// # Errors
-/// A file cannot be read or is damaged, or the key does not belong to the first certificate.
+/// Fails if a file is unreadable or damaged, or the key does not match the first certificate.
 pub fn read_identity(
     certificate: &Path,
     key: &Path,
@@ -181,7 +180,7 @@ fn identity(
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
     let chain =
         pem::certificates(bytes(certificate, certificate_text)?).map_err(|error| content(certificate, error))?;
-    // A verifier parses only the certificates that it needs, and another one may need more of them.
+    // A verifier only parses the certificates that it needs, and another verifier may need more of them.
     if let Some((line, _)) = chain.iter().find(|(_, certificate)| is_damaged(certificate)) {
         return Err(content(certificate, format!("line {line}: this certificate is damaged; copy the whole file")));
     }
@@ -195,7 +194,7 @@ fn is_damaged(certificate: &CertificateDer<'_>) -> bool {
     matches!(EndEntityCert::try_from(certificate), Err(webpki::Error::BadDer | webpki::Error::TrailingData(_)))
 }
 
-/// The key must belong to the first certificate.
+/// Checks that the key matches the first certificate.
 fn check_key(
     (chain_path, chain): (&Path, &[CertificateDer<'static>]),
     (key_path, key): (&Path, &PrivateKeyDer<'_>),
@@ -206,7 +205,7 @@ fn check_key(
     })?;
     EndEntityCert::try_from(&chain[0]).map_err(|error| {
         let problem = match error {
-            // `openssl x509 -req` makes such a certificate if it gets no file with extensions.
+            // `openssl x509 -req` produces such a certificate when it is not given an extensions file.
             webpki::Error::UnsupportedCertVersion => {
                 "this is a version 1 certificate, which cannot contain DNS names; issue one with subjectAltName".into()
             }
@@ -236,8 +235,8 @@ fn check_key(
     }
 }
 
-/// Returns the period in which the verifier accepts the chain. The verifier has no call for the
-/// dates, but its errors contain them: each refusal names the limit of one more certificate.
+/// Returns the period in which the verifier accepts the chain. The verifier has no accessor for the dates, but its
+/// errors contain them: each rejection reveals the limit of one more certificate.
 fn validity(chain: &[CertificateDer<'static>], verifier: &dyn ClientCertVerifier) -> RangeInclusive<SystemTime> {
     /// The last second of the year 9999, which is the last date that a certificate can have.
     const LAST_S: u64 = 253_402_300_799;
@@ -269,15 +268,15 @@ pub(crate) fn names(certificate: &CertificateDer<'_>) -> Vec<String> {
     }
 }
 
-/// Returns the URIs in the certificate. webpki accepts any text as a URI, also one that looks like a
-/// DNS name or has a line break.
+/// Returns the URIs in the certificate. webpki accepts any text as a URI, even if it looks like a DNS name or contains
+/// a line break.
 pub(crate) fn uris(certificate: &CertificateDer<'_>) -> Vec<String> {
     let Ok(certificate) = EndEntityCert::try_from(certificate) else { return Vec::new() };
     let is_uri = |text: &&str| text.contains(':') && text.bytes().all(|byte| byte.is_ascii_graphic());
     certificate.valid_uri_names().filter(is_uri).map(str::to_owned).collect()
 }
 
-/// Returns the names as text for people.
+/// Formats the names for display.
 pub(crate) fn list(names: &[String]) -> String {
     if names.is_empty() { "no valid DNS name".into() } else { names.join(", ") }
 }

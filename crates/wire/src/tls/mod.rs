@@ -1,20 +1,19 @@
-//! Mutual TLS: the certificate of this process, and the authorities whose certificates it accepts.
+//! Mutual TLS: this process's certificate, and the authorities that it trusts.
 //!
-//! Each process has a certificate of one authority (CA), and each side of a connection checks the
-//! other's. A certificate names a role in a cluster and not a host, as in Consul and Nomad,
-//! because members move to other addresses:
+//! Each process has a certificate issued by a certificate authority (CA), and each side of a connection checks the
+//! other's. As in Consul and Nomad, a certificate identifies a role in a cluster rather than a host, because members
+//! can change addresses:
 //!
 //! | certificate of | DNS names | key usage |
 //! |---|---|---|
 //! | a member | `member-ID.CLUSTER` for members, `member.CLUSTER` for clients | server and client |
 //! | a client | the client's own names | client |
 //!
-//! A client can therefore neither serve nor speak as a member.
+//! A client can therefore neither act as a server nor pose as a member.
 //!
-//! rustls and webpki check chains, dates, uses and names. Only TLS 1.3 is spoken, and no session is
-//! resumed, so each connection shows its certificate again. New files replace the old ones only
-//! after they have passed the checks that the other side will make. Damaged, half-written or
-//! expired files never replace working ones.
+//! rustls and webpki check chains, dates, key usages and names. Only TLS 1.3 is supported, and sessions are never
+//! resumed, so every connection presents its certificate again. New files replace the old ones only after passing the
+//! checks that the peer will make, so damaged, half-written or expired files never replace working ones.
 
 mod files;
 mod packing;
@@ -43,25 +42,25 @@ pub struct TlsFiles {
     pub certificate: PathBuf,
     /// Its private key.
     pub key: PathBuf,
-    /// Certificates of the accepted authorities.
+    /// Certificates of the trusted authorities.
     pub authority: PathBuf,
     /// Name of the cluster, which the members' certificates contain.
     pub cluster: String,
 }
 
-/// Where a certificate, a key or the authorities are.
+/// Where a certificate, a key or the authorities come from.
 #[derive(Clone)]
 pub enum Pem {
-    /// In this file.
+    /// A PEM file.
     File(PathBuf),
-    /// In this text, which comes from the credentials.
+    /// Inline PEM text from the credentials.
     Text(String),
 }
 
-/// Like [`TlsFiles`], but each part can be a text.
+/// Like [`TlsFiles`], but each part can be inline text.
 #[derive(Clone)]
 pub struct TlsSource {
-    /// A text has a description in place of its path.
+    /// For inline text, this holds a description instead of a path.
     files: TlsFiles,
     /// The certificate, the key and the authorities.
     texts: [Option<String>; 3],
@@ -112,7 +111,7 @@ pub enum TlsError {
     File {
         /// The file.
         path: PathBuf,
-        /// The system's error.
+        /// The underlying I/O error.
         error: io::Error,
     },
     /// A file's contents are invalid.
@@ -136,26 +135,26 @@ struct Inner {
     files: TlsFiles,
     /// See [`TlsSource`].
     texts: [Option<String>; 3],
-    /// Member to which the certificate must belong. `None` for a client's certificate.
+    /// The member that the certificate must belong to. `None` for a client certificate.
     member: Option<u64>,
-    /// The first reading. A forked child starts with it, and notices at its first dial if the files
-    /// have changed since.
+    /// The result of the first load. A forked child starts from it, and notices on its first dial if the files have
+    /// changed since.
     first: Reading,
     last: PerProcess<Mutex<Reading>>,
 }
 
-/// Result of reading the files.
+/// The result of loading the files.
 #[derive(Clone)]
 struct Reading {
     /// Settings from the last successful attempt.
     sides: Sides,
     /// State of the files at the last attempt, successful or not.
     stamps: [Option<Stamp>; 3],
-    /// Whether the last attempt has failed.
+    /// Whether the last attempt failed.
     is_rejected: bool,
 }
 
-/// TLS settings for the listening and for the dialling side.
+/// TLS settings for the listening side and the dialling side.
 #[derive(Clone)]
 pub(crate) struct Sides {
     pub(crate) server: Arc<ServerConfig>,
@@ -182,7 +181,7 @@ pub enum Expected {
     AnyMember,
 }
 
-/// Metadata that differs if a file was changed or replaced.
+/// File metadata that reveals whether a file was changed or replaced.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Stamp {
     modified_s: i64,
@@ -237,7 +236,7 @@ impl Tls {
         if has_changed {
             self.read_again();
         } else if self.is_rejected() {
-            // Unchanged files can become right, through their permissions or the start of their validity.
+            // Unchanged files can become usable, if their permissions change or their validity period begins.
             drop(self.try_to_read());
         }
     }
@@ -254,7 +253,7 @@ impl Tls {
 
     fn try_to_read(&self) -> Result<(), TlsError> {
         let Inner { files, texts, member, .. } = &*self.0;
-        // Taken before the files are read. So a change during the reading causes another reading.
+        // Take the stamps before reading the files, so that a change during the read triggers another reload.
         self.last_reading().stamps = files.stamps();
         let read = files.read(texts, *member);
         self.last_reading().is_rejected = read.is_err();
@@ -262,7 +261,7 @@ impl Tls {
         let previous = std::mem::replace(&mut self.last_reading().sides, sides.clone());
         let added = sides.authorities_beyond(&previous);
         let removed = previous.authorities_beyond(&sides);
-        // A warning, because a removed CA locks its clients out only when they next connect.
+        // This is a warning because a removed CA only locks its clients out when they next connect.
         if member.is_some() && added + removed > 0 {
             let file = files.authority.display();
             let fingerprint = self.authorities_fingerprint();
@@ -283,8 +282,8 @@ impl Tls {
         self.last_reading().is_rejected
     }
 
-    /// Returns a checksum of the names and keys of the accepted authorities, whatever their order. It
-    /// is the same in all versions.
+    /// Returns a checksum of the trusted authorities' names and keys, regardless of their order. It is stable across
+    /// versions.
     pub fn authorities_fingerprint(&self) -> String {
         format!("{:08x}", self.last_reading().sides.authorities_fingerprint)
     }
@@ -295,14 +294,14 @@ impl Tls {
         self.last_reading().sides.validity.clone()
     }
 
-    /// Returns whether the authority's certificate ends first, so that a renewal needs another authority.
+    /// Returns whether the authority's certificate expires first, so that renewal requires another authority.
     #[doc(hidden)]
     pub fn ends_with_authority(&self) -> bool {
         let sides = self.last_reading().sides.clone();
         *sides.validity.end() < sides.end_without_authority
     }
 
-    /// Returns the end of the certificate in use and its intermediate certificates, whatever the authority's end.
+    /// Returns when the current certificate and its intermediate certificates expire, ignoring the authority's expiry.
     #[doc(hidden)]
     pub fn end_without_authority(&self) -> SystemTime {
         self.last_reading().sides.end_without_authority
@@ -329,22 +328,22 @@ impl Tls {
 
 impl fmt::Debug for Tls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // The keys must not reach a log.
+        // The keys must never end up in a log.
         f.debug_tuple("Tls").field(&self.0.files).finish()
     }
 }
 
-/// Returns the name that a member's certificate contains for the other members.
+/// Returns the name in a member's certificate that the other members check.
 pub fn member_name(member: u64, cluster: &str) -> String {
     format!("member-{member}.{cluster}")
 }
 
-/// Whether this is a result of [`member_name`], which only members expect in a dial.
+/// Whether this is a name produced by [`member_name`], which only members expect when they dial.
 pub(crate) fn is_member_name(name: &str) -> bool {
     name.starts_with("member-")
 }
 
-/// Returns the name that each member's certificate contains for clients.
+/// Returns the name in every member's certificate that clients check.
 pub fn any_member_name(cluster: &str) -> String {
     format!("member.{cluster}")
 }

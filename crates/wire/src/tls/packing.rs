@@ -1,4 +1,4 @@
-//! Packs the TLS files of a client into its credentials, in the one form that all libraries read.
+//! Packs a client's TLS files into its credentials, in the one format that all libraries can read.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -10,18 +10,18 @@ use super::{TlsError, TlsSource};
 use crate::credentials::Credentials;
 use crate::pem;
 
-/// Bytes in one line of PEM.
+/// Bytes per line of PEM.
 const LINE_BYTES: usize = 48;
-/// Tags of DER.
+/// DER tags.
 const INTEGER: u8 = 2;
 const OCTET_STRING: u8 = 4;
 const SEQUENCE: u8 = 0x30;
 
 impl TlsSource {
-    /// Reads each file once, so it can be a pipe. Other content of a file, such as the key of the CA, is left out.
+    /// Reads each file only once, so it can be a pipe. Anything else in a file, such as the CA's key, is left out.
     ///
     /// # Errors
-    /// A client could not use these files.
+    /// Fails if a client could not use these files.
     pub fn pack(self, endpoints: String) -> Result<Credentials, TlsError> {
         let TlsSource { files, texts: [certificate, key, authority] } = self;
         let certificates = |path, text: Option<String>| {
@@ -38,7 +38,7 @@ impl TlsSource {
     }
 }
 
-/// Converts a key in PKCS #1 or SEC 1, which Java does not read. Any other key stays as it is.
+/// Converts a PKCS #1 or SEC 1 key, which Java cannot read. Any other key is returned unchanged.
 fn pkcs_8(key: &[u8]) -> Vec<u8> {
     let wrap = |algorithm: AlgorithmIdentifier| {
         der(SEQUENCE, &[der(INTEGER, &[0]), der(SEQUENCE, &algorithm), der(OCTET_STRING, key)].concat())

@@ -1,10 +1,10 @@
-//! The samples of `spec/pem.txt`, which the libraries for Go and Java also read.
+//! Runs the samples in `spec/pem.txt`, which the Go and Java libraries also read.
 
 use crate::{Tls, TlsFiles, pem};
 
 const SPEC: &str = include_str!("../../../../spec/pem.txt");
 
-/// Returns the bytes for which a field of a row stands.
+/// Decodes the escapes in one field of a row.
 fn unescaped(field: &str) -> Vec<u8> {
     if field == "nothing" {
         return Vec::new();
@@ -29,7 +29,7 @@ fn edited(text: &str, from: &str, to: &str) -> Vec<u8> {
     kept.join(unescaped(to).as_slice())
 }
 
-/// Returns the error of a client with these files, if any.
+/// Returns the error that a client with these files gets, if any.
 fn problem(certificate: &[u8], key: &[u8], authority: &[u8]) -> Option<String> {
     let dir = tempfile::tempdir().expect("a directory");
     let written = |name: &str, bytes: &[u8]| {

@@ -1,7 +1,7 @@
 //! Explains why a certificate's signature is not supported.
 //!
-//! rustls reports only the content of the signature's `AlgorithmIdentifier`, in DER. It begins with the object
-//! identifier (OID) of the algorithm. For RSA-PSS, the OID of the hash follows among the parameters.
+//! rustls only reports the DER contents of the signature's `AlgorithmIdentifier`, which begin with the algorithm's
+//! object identifier (OID). For RSA-PSS, the OID of the hash follows in the parameters.
 
 /// The OIDs below 1.2.840.10045.4 (RFC 5758), 1.2.840.113549.1.1 (RFC 8017) and NIST's 2.16.840.1.101.3.4.
 const ECDSA: &[u8] = b"\x2a\x86\x48\xce\x3d\x04";
@@ -11,7 +11,8 @@ const NIST: &[u8] = b"\x60\x86\x48\x01\x65\x03\x04";
 const SIGN_AGAIN: &str = "have the CA sign it with SHA-256";
 const OTHER_KEY: &str = "use a CA whose key is plain RSA (not RSA-PSS), ECDSA P-256 or P-384, or Ed25519";
 
-/// The problem and its remedy if no supported algorithm has this identifier. It continues "this certificate".
+/// Describes the problem and its fix when no supported algorithm has this identifier. The text follows the words "this
+/// certificate".
 pub(crate) fn unsupported_algorithm(identifier: &[u8]) -> String {
     let name = match (below(identifier, ECDSA), below(identifier, RSA), below(identifier, NIST)) {
         (Some([1, ..]), ..) => "ECDSA and SHA-1",
@@ -27,7 +28,7 @@ pub(crate) fn unsupported_algorithm(identifier: &[u8]) -> String {
     format!("is signed with {name}, which is not supported; {SIGN_AGAIN}")
 }
 
-/// Like [`unsupported_algorithm`], if the algorithm is supported, but not with the CA's key.
+/// Like [`unsupported_algorithm`], for an algorithm that is supported, but not with the CA's key.
 pub(crate) fn unsupported_key() -> String {
     format!("is signed with an unsupported type of key; {OTHER_KEY}")
 }

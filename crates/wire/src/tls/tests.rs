@@ -1,5 +1,4 @@
-//! TLS between two ends on loopback: which certificates are accepted, and the words of each
-//! refusal.
+//! TLS over loopback: which certificates are accepted, and the message for each rejection.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -67,7 +66,7 @@ fn files(dir: &Path) -> TlsFiles {
     TlsFiles { certificate, key, authority, cluster: "plumeria".into() }
 }
 
-/// Writes a process's files and reads them. They exist as long as the returned directory.
+/// Writes a process's files and loads them. They last as long as the returned directory.
 fn written(ca: &Ca, pair: &(String, String), member: Option<u64>) -> (TempDir, Tls) {
     let dir = tempfile::tempdir().expect("a directory");
     write(dir.path(), ca, pair);
@@ -84,8 +83,8 @@ fn run(test: impl Future<Output = ()>) {
     runtime.block_on(async { tokio::time::timeout(DEADLINE, test).await.expect("in time") });
 }
 
-/// Accepts one connection after another. The receiver gets the names of each accepted caller, or
-/// the reason of the refusal.
+/// Accepts connections one after another. The receiver gets each accepted caller's names, or the reason it was
+/// rejected.
 async fn server(tls: Tls) -> (Endpoint, tokio::sync::mpsc::UnboundedReceiver<Result<Vec<String>, String>>) {
     let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("bound");
     let endpoint = Endpoint::Tcp(listener.address().expect("a port").to_string());
@@ -114,7 +113,7 @@ fn refused(error: DialError) -> String {
     }
 }
 
-/// Dials with this certificate, or with none, and returns the error of the first read in words.
+/// Dials with this certificate, or with none, and returns the error message from the first read.
 async fn refusal(endpoint: &Endpoint, ca: &Ca, shown: Option<&(String, String)>) -> String {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(ca.pem.as_bytes()).expect("a certificate")).expect("a root");
@@ -298,7 +297,7 @@ fn a_client_certificate_with_a_members_names_cannot_serve() {
     });
 }
 
-/// A certificate of X.509 version 1, as `openssl x509 -req` makes it without extensions.
+/// An X.509 version 1 certificate, as `openssl x509 -req` produces without extensions.
 const VERSION_1: &str = "-----BEGIN CERTIFICATE-----\n\
 MIIBFjCBvQIUMoyI88y5JKfLnxC0lQgzm5UZ/jYwCgYIKoZIzj0EAwIwDTELMAkG\n\
 A1UEAwwCdjEwIBcNMjYxMjIyMDA1MzQ2WhgPMjEyNjExMjgwMDUzNDZaMA0xCzAJ\n\

@@ -1,7 +1,7 @@
-//! Limits the bytes that records may take, so that a flood does not push last night out of the files.
+//! Rate-limits the bytes written for records, so that a flood does not push last night's history out of the files.
 //!
-//! All names together may write a quarter of the history's size at once, and half of it a day. Each
-//! group of names may use half of that. Less important records must leave a part of both unused.
+//! All names together may write a quarter of the history's size in a burst, and half of it per day. Each group of names
+//! may use half of that. Less important records must leave part of both budgets unused.
 
 use std::collections::BTreeMap;
 
@@ -9,17 +9,17 @@ use lock_protocol::history::{Ended, Kind};
 
 use super::{Use, group_of};
 
-/// Time in which a budget that is used up comes back completely, µs.
+/// Time for an exhausted budget to refill completely, in µs.
 const REFILL_US: u64 = 12 * 3600 * 1_000_000;
-/// Most groups that are remembered. The group that has used least makes room for a new one.
+/// Maximum number of groups tracked. The group that has used the least is evicted to make room for a new one.
 const GROUPS_MAX: usize = 256;
-/// A hold or wait of this length is more important than a shorter one.
+/// A hold or wait at least this long is more important than a shorter one.
 const VERY_LONG_MS: u64 = 60_000;
 
-/// Each budget is stored as the time at which it is complete again, µs.
+/// Each budget is stored as the time at which it will be full again, in µs.
 #[derive(Debug)]
 pub(crate) struct Budget {
-    /// Bytes that all names may write at once.
+    /// Bytes that all names together may write in a burst.
     burst_bytes: u64,
     all_us: u64,
     groups_us: BTreeMap<String, u64>,

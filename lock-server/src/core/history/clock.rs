@@ -1,7 +1,7 @@
-//! The wall-clock time at which an op was executed.
+//! Maps ops to the wall-clock time at which they were executed.
 //!
-//! Recent ops have the time of the first sample after them. An older op has its service time plus an
-//! offset. Service time stands still in outages, so each outage begins a segment with a new offset.
+//! A recent op gets the time of the first sample after it, and an older op gets its service time plus an offset.
+//! Service time stands still during outages, so each outage starts a new segment with its own offset.
 
 use std::collections::VecDeque;
 
@@ -9,24 +9,24 @@ use serde::{Deserialize, Serialize};
 
 use super::Moment;
 
-/// Most samples. They reach back further than the greatest threshold, which is an hour.
+/// Maximum number of samples. They reach back further than the highest threshold, which is an hour.
 const SAMPLES_MAX: usize = 1 << 16;
-/// Most segments. The start of a use that is older than all of them is estimated.
+/// Maximum number of segments. The start of anything older than all of them is estimated.
 const SEGMENTS_MAX: usize = 256;
-/// Greatest error of a segment. Service time advances in steps of up to a second.
+/// Maximum error within a segment. Service time advances in steps of up to a second.
 const TOLERANCE_MS: u64 = 1500;
 
-/// Consecutive ops with about the same offset. Members store segments, so the fields do not change.
+/// A run of consecutive ops with about the same offset. Members persist segments, so the fields must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Segment {
-    /// The op before the first one.
+    /// The op just before the segment's first op.
     after_op: u64,
     last_op: u64,
     /// Wall-clock time minus service time.
     offset_ms: i64,
 }
 
-/// The ops behind `after_op`, up to `last_op`, were executed shortly before `at_ms`.
+/// The ops after `after_op`, up to `last_op`, were executed shortly before `at_ms`.
 #[derive(Clone, Copy, Debug)]
 struct Sample {
     after_op: u64,
@@ -46,14 +46,14 @@ pub(super) fn offset_ms(moment: Moment, now_ms: u64) -> i64 {
 }
 
 impl Clock {
-    /// A clock with the segments of an earlier process.
+    /// Creates a clock from the segments saved by an earlier process.
     pub(super) fn new(segments: Vec<Segment>) -> Clock {
         Clock { samples: VecDeque::new(), segments }
     }
 
-    /// Notes that the ops after `after_op`, up to `now.op`, have just been executed. There may be none.
+    /// Records that the ops after `after_op`, up to `now.op`, have just been executed. The range may be empty.
     pub(super) fn advance(&mut self, after_op: u64, now: Moment, now_ms: u64) {
-        // Op numbers go back if the cluster was created again, and time goes back if the clock was set.
+        // Op numbers go backwards if the cluster was recreated, and time goes backwards if the clock was set.
         if self.segments.last().is_some_and(|last| last.last_op > after_op) {
             self.segments.clear();
         }
@@ -88,8 +88,8 @@ impl Clock {
         }
     }
 
-    /// The time of an op, and whether it is estimated. An estimate assumes that service time has not
-    /// stood still between the op and the next segment. `None` for an op after the last sample.
+    /// Returns the time of an op, and whether it is an estimate. An estimate assumes that service time did not stand
+    /// still between the op and the next segment. `None` for an op after the last sample.
     pub(super) fn time_of(&self, Moment { op, service_us }: Moment) -> Option<(u64, bool)> {
         let sample = self.samples.get(self.samples.partition_point(|sample| sample.last_op < op));
         if let Some(sample) = sample.filter(|sample| sample.after_op < op) {
@@ -99,7 +99,7 @@ impl Clock {
         Some(((service_us / 1000).saturating_add_signed(segment.offset_ms), op <= segment.after_op))
     }
 
-    /// The last op that can have been executed by this time.
+    /// The last op that could have been executed by this time.
     pub(super) fn last_op_by(&self, time_ms: u64) -> u64 {
         match self.samples.get(self.samples.partition_point(|sample| sample.at_ms <= time_ms)) {
             Some(later) => later.after_op,

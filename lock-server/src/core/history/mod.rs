@@ -1,10 +1,10 @@
-//! The decisions of a member's history: the times of records, which records are kept, and outages.
+//! The core of a member's history: it timestamps records, decides which ones to keep, and detects outages.
 //!
 //! # Invariants
 //!
-//! - A member records a use only if it executed the op that ended it at about the same time as the
-//!   primary. So replay and catching up record nothing.
-//! - Time for which a member may lack records is never reported as complete.
+//! - A member only records a hold, wait or run if it executed the op that ended it at about the same time as the
+//!   primary, so nothing is recorded during replay or catch-up.
+//! - A period for which a member may be missing records is never reported as complete.
 
 mod budget;
 mod clock;
@@ -22,7 +22,7 @@ pub(crate) use clock::Segment;
 pub(crate) use outages::{Clocks, OutageDetector, Progress, Served};
 pub(crate) use sampler::{Batch, ObservedRole, SAMPLE_INTERVAL_MS, Sampler};
 
-/// Most prefixes in [`Dropped`]. With more, all names count as affected.
+/// Maximum number of prefixes in [`Dropped`]. Beyond that, all names count as affected.
 const PREFIXES_MAX: usize = 8;
 
 /// An op, and the service time after it.
@@ -36,18 +36,18 @@ pub(crate) struct Moment {
 #[derive(Clone, Debug)]
 pub(crate) struct Use {
     pub(crate) record: Record,
-    /// Identity of the session's certificate. Empty if the session has none.
+    /// Identity in the session's certificate. Empty if the session has none.
     pub(crate) owner: Arc<str>,
     pub(crate) start: Moment,
-    /// Whether it is a hold that delayed no waiter, for example of a cached lock. These are dropped first.
+    /// Whether this is a hold that delayed no waiter, such as that of a cached lock. These are dropped first.
     pub(crate) is_minor: bool,
 }
 
-/// Records for which there was no room.
+/// Records that were dropped for lack of room.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Dropped {
     pub(crate) count: u64,
-    /// The name of each record begins with one of these.
+    /// Every dropped record's name starts with one of these.
     prefixes: BTreeSet<String>,
 }
 
@@ -73,7 +73,7 @@ impl Dropped {
         }
     }
 
-    /// Whether the query can ask for one of the records.
+    /// Whether the query could match one of the dropped records.
     pub(crate) fn affects(&self, query: &HistoryQuery) -> bool {
         let overlaps =
             |prefix: &String| query.prefix.starts_with(prefix) || !query.exact && prefix.starts_with(&query.prefix);

@@ -1,30 +1,32 @@
-//! Finds the times in which no primary served.
+//! Detects periods without an active primary.
 //!
-//! Each replica remembers when it last saw the cluster serve. A member that serves as primary after a
-//! longer time reports that time as an outage. So each outage has one report, also if all members were down.
+//! Each replica remembers when it last saw the cluster active. A member that becomes the active primary after a long
+//! gap reports that gap as an outage, so each outage is reported exactly once, even if all members were down.
 //!
 //! # Invariants
 //!
 //! - A backup reports nothing, because it cannot distinguish an outage from its own absence.
-//! - Service time that has passed without this member is not part of an outage.
+//! - Service time that passed without this member is not part of an outage.
 //! - A member that was paused does not trust its role until it has had time to learn of a new view.
-//! - Lengths come from a monotonic clock. Only the time between two processes comes from the wall-clock time.
+//! - Durations come from a monotonic clock. Wall-clock time is only used for the gap between two processes.
 
 use lock_protocol::history::{Impact, Outage};
 use serde::{Deserialize, Serialize};
 
 use super::{Moment, ObservedRole};
 
-/// Shortest outage. In a quiet cluster, a failover is shorter, also from a primary that hangs.
+/// Minimum length of an outage. In a quiet cluster a failover takes less than this, even from a hung primary.
 const OUTAGE_MIN_MS: u64 = 1000;
-/// Time after a pause in which a member's role can be outdated. A primary misses its majority in half of it.
+/// How long after a pause a member's role may be out of date. A primary notices the loss of its majority in half this
+/// time.
 const DOUBT_MS: i64 = 1000;
-/// Part of its lease that `lockctl run` is sure to survive, before its kill margin. A library survives 65 %.
+/// Share of its lease that `lockctl run` is sure to survive, before subtracting its kill margin. A library survives
+/// 65%.
 const SURVIVED_PERCENT: u64 = 45;
-/// The kill margin of `lockctl run`, plus the time for which a primary without a majority seems to serve.
+/// The kill margin of `lockctl run`, plus the time for which a primary without a majority still appears active.
 const MARGIN_MS: u64 = 250 + 500;
 
-/// One reading of two clocks.
+/// A simultaneous reading of two clocks.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clocks {
     pub(crate) monotonic_ms: i64,
@@ -39,11 +41,11 @@ pub(crate) struct Progress {
     pub(crate) shortest_lease_ms: Option<u64>,
     /// Op that opened the oldest session. Service time has been running since then.
     pub(crate) oldest_session_op: Option<u64>,
-    /// Most service time that one tick adds. A tick can span an outage.
+    /// Maximum service time that one tick adds. A tick can span an outage.
     pub(crate) tick_cap_ms: u64,
 }
 
-/// The last time at which a member saw the cluster serve. Members store it, so the fields do not change.
+/// When a member last saw the cluster active. Members persist this, so the fields must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Served {
     real_ms: u64,
@@ -59,11 +61,11 @@ struct Sample {
 
 #[derive(Debug)]
 pub(crate) struct OutageDetector {
-    /// The last sample in which the cluster served.
+    /// The last sample in which the cluster was active.
     served: Option<Sample>,
     /// Monotonic time until which this member distrusts its role after a pause.
     doubt_until_ms: Option<i64>,
-    /// During that time, the sample since which the cluster seems to serve again.
+    /// While the role is in doubt, the sample since which the cluster has appeared active again.
     resumed: Option<Sample>,
     /// Monotonic time of the last sample. `None` before the first one.
     sampled_ms: Option<i64>,
@@ -86,7 +88,8 @@ impl OutageDetector {
         Some(Served { real_ms: at.real_ms, op: moment.op, service_us: moment.service_us })
     }
 
-    /// This member begins to serve. It has executed no new op yet, so the sessions are those of the outage.
+    /// Called when this member becomes the active primary. It has not executed any new op yet, so the sessions are
+    /// those that were open during the outage.
     pub(crate) fn begin_serving(&mut self, progress: Progress, at: Clocks) -> Option<Outage> {
         self.doubt_until_ms = None;
         self.resumed = None;
@@ -95,7 +98,7 @@ impl OutageDetector {
         between(self.served.replace(now)?, now, progress, 1)
     }
 
-    /// Called several times a second. Returns an outage if this member has stayed the primary during it.
+    /// Called several times a second. Returns an outage if this member remained the primary throughout it.
     pub(crate) fn sample(&mut self, role: ObservedRole, progress: Progress, at: Clocks) -> Option<Outage> {
         let now = Sample { at, progress };
         let previous_ms = self.sampled_ms.replace(at.monotonic_ms);
@@ -116,19 +119,19 @@ impl OutageDetector {
         if role != ObservedRole::Primary {
             return None;
         }
-        // Clients can have ended their sessions in the first ops after the outage, so the earlier sessions count.
-        // Two ticks can span the outage: one that has waited for its commit, and the overdue one after it.
+        // Use the sessions from before the outage, because clients may have ended theirs in the first ops after it. Two
+        // ticks can span the outage: one that was waiting to commit, and the overdue one after it.
         between(before, end, before.progress, 2)
     }
 }
 
-/// The outage between two samples in which the cluster served. `sessions` describes the sessions of that time.
-/// More service time than that of `spanning_ticks` shows that the cluster has served in between.
+/// The outage between two samples in which the cluster was active. `sessions` describes the sessions at the time. If
+/// more service time passed than `spanning_ticks` can account for, the cluster was active in between.
 fn between(before: Sample, after: Sample, sessions: Progress, spanning_ticks: u64) -> Option<Outage> {
     let elapsed_ms = after.at.monotonic_ms.abs_diff(before.at.monotonic_ms);
     let service_ms = after.progress.moment.service_us.saturating_sub(before.progress.moment.service_us) / 1000;
 
-    // The time in which the cluster has served without this member is not part of the outage.
+    // Time in which the cluster was active without this member is not part of the outage.
     let have_others_served = service_ms > spanning_ticks * sessions.tick_cap_ms;
     let duration_ms = if have_others_served { elapsed_ms.saturating_sub(service_ms) } else { elapsed_ms };
     if duration_ms < OUTAGE_MIN_MS {
@@ -138,14 +141,14 @@ fn between(before: Sample, after: Sample, sessions: Progress, spanning_ticks: u6
     Some(Outage {
         start_ms: after.at.real_ms.saturating_sub(duration_ms),
         end_ms: after.at.real_ms,
-        // Other members can have served without sessions, and so without service time.
+        // Other members may have been active without any sessions, and so without advancing service time.
         start_estimated: sessions.oldest_session_op.is_none_or(|op| op > before.progress.moment.op),
         shortest_lease_ms: sessions.shortest_lease_ms,
         impact: impact(duration_ms, sessions.shortest_lease_ms),
     })
 }
 
-/// What an outage of this length means for the session with the shortest lease.
+/// The impact of an outage of this length on the session with the shortest lease.
 fn impact(duration_ms: u64, shortest_lease_ms: Option<u64>) -> Impact {
     let Some(lease_ms) = shortest_lease_ms else { return Impact::NoSessions };
     if duration_ms > lease_ms {
@@ -162,7 +165,7 @@ mod tests {
     use super::ObservedRole::{Backup, Behind, Primary};
     use super::*;
 
-    /// A member whose clocks begin at 0.
+    /// A member whose clocks start at 0.
     struct Member {
         detector: OutageDetector,
         now: Clocks,
@@ -171,7 +174,8 @@ mod tests {
     }
 
     impl Member {
-        /// It has had this role for 10 s. The cluster has a session with the default lease, or none.
+        /// A member that has had this role for 10 s. The cluster has either one session with the default lease, or
+        /// none.
         fn new(role: ObservedRole, has_session: bool) -> Member {
             let now = Clocks { monotonic_ms: 0, real_ms: 0 };
             let progress = Progress {
@@ -207,7 +211,7 @@ mod tests {
             self.detector = OutageDetector::new(self.detector.served(), self.now);
         }
 
-        /// Begins to serve. Returns the start and end of all outages.
+        /// Becomes the active primary, and returns the start and end of every outage.
         fn take_over(&mut self) -> Vec<(u64, u64)> {
             self.outages.extend(self.detector.begin_serving(self.progress, self.now));
             self.run(Primary, 5000);

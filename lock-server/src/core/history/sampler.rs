@@ -1,10 +1,10 @@
-//! Takes the ended uses from the machine several times a second, and gives them wall-clock times.
+//! Collects finished uses from the machine several times a second, and gives them wall-clock times.
 //!
-//! A *use* is a hold, wait or run. An op gets the time of the first sample after it. That is right only while the
-//! member executes ops at about the same time as the primary. Any other time is a *gap*, whose uses get no records.
+//! A *use* is a hold, wait or run. An op gets the time of the first sample after it, which is only accurate while the
+//! member executes ops at about the same time as the primary. Any other period is a *gap*, whose uses are not recorded.
 //!
-//! *Service time* is the replicated time in which leases are counted. It stands still during an outage. The clock
-//! converts it to wall-clock time for older ops. A *segment* is a span of consecutive ops with about the same offset.
+//! Service time is the replicated time in which leases are measured, and it stands still during an outage. For older
+//! ops, the clock converts it to wall-clock time. A *segment* is a run of consecutive ops with about the same offset.
 
 use lock_protocol::Resource;
 use lock_protocol::history::{Ended, HistoryQuery, Kind, Selection};
@@ -13,23 +13,23 @@ use super::clock::{Clock, Segment, offset_ms};
 use super::{Dropped, Moment, Use};
 use crate::core::machine::Machine;
 
-/// Time between two samples, and so the usual error of a time.
+/// Sampling interval, and therefore the typical error of a timestamp.
 pub(crate) const SAMPLE_INTERVAL_MS: u64 = 100;
-/// Longest time between two samples that leaves no gap. A normal failover is shorter.
+/// Longest interval between samples that does not create a gap. A normal failover is shorter.
 const PAUSE_MAX_MS: u64 = 5000;
-/// A backup whose service time has gained this much on the wall-clock time executes old ops.
+/// A backup whose service time has gained this much on wall-clock time must be executing old ops.
 const GAIN_MAX_MS: i64 = 3000;
-/// Time for which a backup has to keep pace after a gap, before it records again.
+/// How long a backup must keep pace after a gap before it resumes recording.
 const SETTLE_MS: u64 = 2000;
 
 /// What a member knows about its place in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ObservedRole {
-    /// It serves, so its ops are new.
+    /// It is the active primary, so its ops are new.
     Primary,
     /// It has caught up since it started, and is in contact with an active primary.
     Backup,
-    /// It may lack ops.
+    /// It may be missing ops.
     Behind,
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct Batch {
     pub(crate) end_ms: u64,
     pub(crate) uses: Vec<Use>,
     pub(crate) dropped: Dropped,
-    /// What the next process needs for [`Sampler::new`], if it has changed.
+    /// The state that the next process needs for [`Sampler::new`], if it has changed.
     pub(crate) segments: Option<Vec<Segment>>,
 }
 
@@ -48,9 +48,9 @@ pub(crate) struct Batch {
 struct Previous {
     op: u64,
     at_ms: u64,
-    /// Greatest offset between wall-clock time and service time since the last gap.
+    /// Largest offset between wall-clock time and service time since the last gap.
     offset_ms: i64,
-    /// Time from which a backup records.
+    /// When a backup starts recording.
     settled_ms: u64,
 }
 
@@ -73,10 +73,10 @@ impl Sampler {
         sampler
     }
 
-    /// The machine has installed a snapshot.
+    /// Called after the machine has installed a snapshot.
     pub(crate) fn restored(&mut self, machine: &mut Machine) {
         self.has_skipped = true;
-        // The age of replayed ops is unknown. They give no records, but they name the blockers of waits.
+        // The age of replayed ops is unknown. They produce no records, but still identify the blockers of waits.
         machine.record_uses(u64::MAX);
     }
 
@@ -85,7 +85,7 @@ impl Sampler {
     pub(crate) fn sample(&mut self, machine: &mut Machine, role: ObservedRole, now_ms: u64) -> Option<Batch> {
         let batch = if role == ObservedRole::Behind { None } else { self.take(machine, role, now_ms) };
 
-        // The machine has no clock, so it gets the threshold for long uses as a limit on the op at which they began.
+        // The machine has no clock, so the threshold for long uses is passed as a limit on the op at which they began.
         // The limit applies until the next sample, so it looks one interval ahead.
         let age_ms = self.threshold_ms.saturating_sub(SAMPLE_INTERVAL_MS);
         let is_known = self.current_ms.is_some_and(|current_ms| now_ms < current_ms + age_ms);
@@ -93,8 +93,8 @@ impl Sampler {
         batch
     }
 
-    /// [`Sampler::sample`] for a member that is not behind. Takes the ended uses from the machine even in a gap, and
-    /// discards them then.
+    /// [`Sampler::sample`] for a member that is not behind. During a gap, it still takes the finished uses from the
+    /// machine, but discards them.
     fn take(&mut self, machine: &mut Machine, role: ObservedRole, now_ms: u64) -> Option<Batch> {
         let (uses, dropped) = machine.take_uses();
         let now = machine.moment();
@@ -102,9 +102,9 @@ impl Sampler {
         let unbroken = self.previous_without_gap(offset_ms, now_ms);
         self.has_skipped = false;
 
-        // `settled_ms` is the time from which the member records. After a gap, a backup may still execute old ops, so
-        // it waits for `SETTLE_MS`. A primary needs no wait, and neither does a backup at its first sample, because it
-        // has just caught up.
+        // `settled_ms` is when the member starts recording. After a gap, a backup may still be executing old ops, so it
+        // waits for `SETTLE_MS`. A primary does not need to wait, and neither does a backup at its first sample,
+        // because it has just caught up.
         let settled_ms = if role == ObservedRole::Primary || self.previous.is_none() {
             0
         } else if let Some(previous) = unbroken {
@@ -112,8 +112,8 @@ impl Sampler {
         } else {
             now_ms + SETTLE_MS
         };
-        // The offset is wall-clock time minus service time, so it falls while a backup executes old ops. A comparison
-        // with its greatest value also detects a fall that is spread over many samples.
+        // The offset is wall-clock time minus service time, so it falls while a backup executes old ops. Comparing with
+        // its maximum also detects a fall that is spread over many samples.
         let greatest_offset_ms = unbroken.map_or(offset_ms, |previous| previous.offset_ms.max(offset_ms));
         self.previous = Some(Previous { op: now.op, at_ms: now_ms, offset_ms: greatest_offset_ms, settled_ms });
         if now_ms < settled_ms {
@@ -122,7 +122,7 @@ impl Sampler {
         self.current_ms = Some(now_ms);
 
         match unbroken {
-            // The member was recording at the previous sample, too. So all ops since then are new.
+            // The member was also recording at the previous sample, so all ops since then are new.
             Some(previous) if previous.at_ms >= previous.settled_ms => {
                 // The ops after `previous.op` get the time `now_ms`.
                 self.clock.advance(previous.op, now, now_ms);
@@ -130,7 +130,7 @@ impl Sampler {
                 let segments = if now.op > previous.op { Some(self.clock.segments.clone()) } else { None };
                 Some(Batch { start_ms: previous.at_ms, end_ms: now_ms, uses, dropped, segments })
             }
-            // A gap ends here. The times of its ops are unknown, so the clock continues after them.
+            // A gap ends here. The times of its ops are unknown, so the clock skips them.
             _ => {
                 self.clock.advance(now.op, now, now_ms);
                 Some(Batch { start_ms: now_ms, end_ms: now_ms, ..Batch::default() })
@@ -138,7 +138,7 @@ impl Sampler {
         }
     }
 
-    /// Returns the previous sample, unless there is a gap since then. `offset_ms` is wall-clock time minus service
+    /// Returns the previous sample, unless there has been a gap since. `offset_ms` is wall-clock time minus service
     /// time.
     fn previous_without_gap(&self, offset_ms: i64, now_ms: u64) -> Option<Previous> {
         let previous = self.previous?;
@@ -151,7 +151,7 @@ impl Sampler {
         Some(previous)
     }
 
-    /// Sets the times. Returns `None` for a short use that needs no record.
+    /// Fills in the timestamps. Returns `None` for a use that is too short to record.
     fn timed(&self, mut one: Use, end_ms: u64) -> Option<Use> {
         let (start_ms, is_estimated) = self.clock.time_of(one.start)?;
         let record = &mut one.record;
@@ -163,8 +163,8 @@ impl Sampler {
         (is_long || is_loss || record.kind == Kind::Run).then_some(one)
     }
 
-    /// One slice of the ongoing uses that the selection wants; see [`Machine::ongoing_uses`]. They end at the
-    /// last time at which this member was up to date.
+    /// One slice of the ongoing uses that match the selection; see [`Machine::ongoing_uses`]. Their end time is when
+    /// this member was last up to date.
     pub(crate) fn ongoing(
         &self,
         machine: &Machine,

@@ -1,4 +1,4 @@
-//! Executes the ops on the machine. Each op gets one reply.
+//! Executes ops on the state machine. Each op gets one reply.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,8 +23,8 @@ use super::statistics::Statistics;
 use super::table::{OpContext, Table};
 use super::time::ServiceTime;
 
-/// Op numbers are below this, so that fencing tokens are exact in programs that read JSON numbers
-/// as floating point.
+/// Exclusive upper bound on op numbers, so that fencing tokens stay exact in applications that parse JSON numbers as
+/// floating point.
 pub(super) const OP_END: u64 = 1 << 53;
 
 /// The replicated state of the lock service.
@@ -33,17 +33,17 @@ pub struct Machine {
     pub(super) limits: Limits,
     /// The last op executed. Ops at or below it are not executed again.
     pub(super) applied: u64,
-    /// See `tokens.rs`. `None` before the first raise.
+    /// See `tokens.rs`. `None` until the offset is first raised.
     pub(super) token_offset: Option<u64>,
     pub(super) hash: RunningHash,
     pub(super) time: ServiceTime,
-    /// Service time from which sessions can be opened, µs; see `restored.rs`.
+    /// Service time from which sessions can be opened, in µs; see `restored.rs`.
     pub(super) opens_from_us: u64,
     pub(super) sessions: Sessions,
     pub(super) table: Table,
     pub(super) semaphores: Semaphores,
     pub(super) marks: Marks,
-    /// Whether the log has had an op for permits or marks. Snapshots then have a format with permits (L36).
+    /// Whether the log has ever contained an op for permits or marks. If so, snapshots use a format with permits (L36).
     pub(super) has_permits_enabled: bool,
     /// See [`Machine::needed_revision`].
     pub(super) has_teams_enabled: bool,
@@ -51,20 +51,20 @@ pub struct Machine {
     pub(super) has_level_10: bool,
     /// See [`Machine::has_published`].
     pub(super) has_published: bool,
-    /// Not part of the state.
+    /// Not part of the replicated state.
     pub(super) effects: Effects,
-    /// Progress of the snapshot that is being written in parts, if there is one.
+    /// Progress of the incremental snapshot being written, if any.
     pub(super) walk: Option<Walk>,
-    /// Not part of the state.
+    /// Not part of the replicated state.
     pub(super) statistics: Statistics,
-    /// Not part of the state.
+    /// Not part of the replicated state.
     pub(super) permit_statistics: PermitStatistics,
-    /// Not part of the state.
+    /// Not part of the replicated state.
     pub(super) job_faults: Vec<(LockName, JobFault)>,
 }
 
 impl Machine {
-    /// An empty machine. All members of a cluster must begin with the same limits.
+    /// Creates an empty machine. All members of a cluster must start with the same limits.
     pub fn new(limits: Limits) -> Self {
         Machine { limits, ..Machine::default() }
     }
@@ -74,9 +74,9 @@ impl Machine {
         self.applied
     }
 
-    /// The shortest lease of all sessions, which determines the tick interval. `None` without
-    /// sessions. Service time must also run while a restored cluster waits, or a mark can expire.
-    /// Without sessions, this is then the longest possible lease.
+    /// The shortest lease of any session, which determines the tick interval. `None` if there are no sessions, unless
+    /// service time must keep running because a restored cluster is waiting or a mark can expire. In that case it is
+    /// the longest possible lease.
     pub fn shortest_lease(&self) -> Option<Duration> {
         if let Some(lease) = self.sessions.leases.shortest() {
             return Some(lease);
@@ -85,12 +85,12 @@ impl Machine {
         if needs_ticks { Some(LEASE_MAX) } else { None }
     }
 
-    /// Whether there are sessions, including dead ones that are not swept yet.
+    /// Whether there are any sessions, including dead ones that have not been swept yet.
     pub fn has_sessions(&self) -> bool {
         self.sessions.len() > 0
     }
 
-    /// Number of sessions, including dead ones that are not swept yet. Parking sessions do not count.
+    /// Number of sessions, including dead ones that have not been swept yet. Parking sessions do not count.
     pub fn session_count(&self) -> usize {
         self.sessions.len() - self.sessions.parking_count
     }
@@ -100,7 +100,7 @@ impl Machine {
         !self.sessions.entries.has_room_for(self.limits.entries / 4, &self.limits)
     }
 
-    /// Whether the limit on sessions is reached.
+    /// Whether the session limit has been reached.
     pub(crate) fn is_at_session_limit(&self) -> bool {
         self.session_count() as u64 >= self.limits.sessions
     }
@@ -111,9 +111,8 @@ impl Machine {
         self.sessions.live(session).is_some_and(|entry| entry.nonce == nonce && !entry.is_parking)
     }
 
-    /// Whether the session has ended. Always false for an op number that is not used yet, and
-    /// always true for an op that did not open a session. Numbers are not reused, so a session that
-    /// has ended stays ended.
+    /// Whether the session has ended. Always false for an op number that has not been used yet, and always true for an
+    /// op that did not open a session. Numbers are never reused, so once true, it stays true.
     pub fn has_ended(&self, session: SessionId) -> bool {
         session.0 <= self.applied && !self.lives(session)
     }
@@ -128,7 +127,7 @@ impl Machine {
         self.table.get(name).map(|lock| lock.holders().map(|grant| grant.session).collect()).unwrap_or_default()
     }
 
-    /// Service time since the cluster was bootstrapped, µs.
+    /// Service time since the cluster was bootstrapped, in µs.
     pub fn service_time_us(&self) -> u64 {
         self.time.0
     }
@@ -148,8 +147,8 @@ impl Machine {
         let level = op.level();
         self.raise_level(level);
         let reply = self.dispatch(op);
-        // The ops of higher levels leave pending recoveries to the next op. An assignment contains the number of its
-        // op, so all versions must make it in the same one.
+        // Higher-level ops leave pending recoveries to the next op. An assignment contains the number of its op, so all
+        // versions must make it in the same op.
         if level < level::TRANSFERS {
             self.assign();
         }
@@ -202,8 +201,8 @@ impl Machine {
         }
     }
 
-    /// Opens a session, or returns the one that an earlier open with the same nonce has made (L3). `quota` is the most
-    /// sessions of the identity `owner`.
+    /// Opens a session, or returns the one created by an earlier open with the same nonce (L3). `quota` is the maximum
+    /// number of sessions for the identity `owner`.
     fn on_open(&mut self, open: Open, options: SessionOptions, owner: &str, quota: Option<u64>) -> Reply {
         if let Some(refusal) = self.refusal_after_restore() {
             return refusal;
@@ -226,19 +225,19 @@ impl Machine {
         Reply::Opened(Opened { session: SessionId(self.applied), lease_ms: lease_ms(lease) })
     }
 
-    /// Whether one more session may be opened. The limit includes dead sessions that wait for their
-    /// recovery. They could keep out the clients that would recover them. So a client may exceed
-    /// the limit, up to twice its value, to recover a group that has no live member.
+    /// Whether one more session may be opened. The limit counts dead sessions awaiting recovery, which could lock out
+    /// the very clients that would recover them. A client may therefore exceed the limit, up to twice its value, to
+    /// recover a group that has no live member.
     fn has_place(&self, count: u64, limit: u64, options: &SessionOptions) -> bool {
         let is_awaited = || options.recovery.as_ref().is_some_and(|group| self.sessions.is_awaited(&group.name));
         count < limit || (count < limit.saturating_mul(2) && is_awaited())
     }
 
-    /// Advances service time and renews the leases of the keep-alives. The reply names the sessions that were not
-    /// renewed, and those that have to be told of a forced release (L23).
+    /// Advances service time and renews the leases in `keep_alives`. The reply lists the sessions that were not
+    /// renewed, and those that must be told about a forced release (L23).
     ///
-    /// The order matters for safety: first time advances, then sessions expire, then leases are renewed. Renewing first
-    /// would let a lease end before the client expects it, and would revive sessions that have expired.
+    /// The order matters for safety: time advances first, then sessions expire, then leases are renewed. Renewing first
+    /// would let a lease expire earlier than the client expects, and would revive expired sessions.
     fn on_tick(&mut self, elapsed_us: u64, keep_alives: &[(SessionId, RequestNumber)]) -> Reply {
         self.advance_time(elapsed_us);
 
@@ -264,7 +263,7 @@ impl Machine {
         Reply::TickedForced { gone, expired, forced: forced.into_iter().collect() }
     }
 
-    /// Whether an operator has taken a lock or permit of this session by force, and the client has not confirmed it.
+    /// Whether this session has a forcibly released lock or permit that the client has not confirmed yet.
     fn has_forced_release_to_confirm(&self, session: SessionId) -> bool {
         let has_forced_lock = self.sessions.live(session).is_some_and(|entry| !entry.forced.is_empty());
         has_forced_lock || self.forced_permit_notices(session).next().is_some()

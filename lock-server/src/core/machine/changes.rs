@@ -1,8 +1,7 @@
-//! What watchers are told about each change of a lock (L26).
+//! The lock changes that are reported to watchers (L26).
 //!
-//! Changes are not part of the state. They are collected only while this member serves, and only
-//! for locks that a client watches. For any other lock, a change costs only a search in the watched
-//! prefixes.
+//! Changes are not part of the replicated state. They are only collected while this member is the active primary, and
+//! only for watched locks. For any other lock, a change costs just a lookup in the watched prefixes.
 
 use lock_protocol::{
     ClientIdentity, FencingToken, Holder, LockChange, LockEvent, LockName, Mode, PermitEvent, SessionId, Waiter,
@@ -34,18 +33,17 @@ impl<E> Watched<E> {
 }
 
 impl Machine {
-    /// Collects the changes of locks whose names have this prefix, from the next op on. Only for a
-    /// member that serves.
+    /// Collects changes to locks with this prefix, starting with the next op. Only for the active primary.
     pub fn watch(&mut self, prefix: &str) {
         self.effects.watched.prefixes.insert(prefix, ());
     }
 
-    /// Ends [`Machine::watch`].
+    /// Undoes [`Machine::watch`].
     pub fn unwatch(&mut self, prefix: &str) {
         self.effects.watched.prefixes.remove(prefix);
     }
 
-    /// The changes of watched locks since the last call, in order.
+    /// Returns the changes to watched locks since the last call, in order.
     pub fn take_changes(&mut self) -> Vec<LockEvent> {
         std::mem::take(&mut self.effects.watched.events)
     }
@@ -55,7 +53,7 @@ impl Machine {
         self.effects.watched_permits.prefixes.insert(prefix, ());
     }
 
-    /// Ends [`Machine::watch_permits`].
+    /// Undoes [`Machine::watch_permits`].
     pub fn unwatch_permits(&mut self, prefix: &str) {
         self.effects.watched_permits.prefixes.remove(prefix);
     }
@@ -92,8 +90,8 @@ impl OpContext<'_> {
         self.report_change(name, |_| LockChange::Downgraded { session, token });
     }
 
-    /// Reports the end of a grant. The grant counts as lost if its session died without a close, or
-    /// if an operator took the lock by force and the session has not confirmed it yet.
+    /// Reports the end of a grant. The grant counts as lost if its session died without closing, or if an operator
+    /// forcibly released the lock and the session has not confirmed it yet.
     pub(super) fn report_end(&mut self, name: &LockName, session: SessionId, token: FencingToken) {
         self.report_change(name, |context| {
             let is_lost = match context.sessions.get(session) {

@@ -1,15 +1,14 @@
 //! What the primary has to tell clients.
 //!
-//! Effects are not part of the state. The revokes follow from the lock table:
-//! [`Machine::outstanding_revokes`] derives all of them, so a new primary needs nothing from the
-//! old one. For this, each member keeps an index of the grants that have to be revoked. Each op
-//! updates the index, and restoring a snapshot rebuilds it. Effects are collected only while this
-//! member serves. They report new entries of the index. If the shell loses an effect, it reads the
-//! index again.
+//! Effects are not part of the replicated state. Revokes follow from the lock table, and
+//! [`Machine::outstanding_revokes`] derives all of them, so a new primary needs nothing from the old one. To support
+//! this, each member keeps an index of the grants that must be revoked, which every op updates and a snapshot restore
+//! rebuilds. Effects report new index entries, and are only collected while this member is the active primary. If the
+//! shell loses an effect, it rereads the index.
 //!
-//! A lock can have thousands of holders, and one client can ask for it and cancel as often as it
-//! likes. So a lock with more than [`FEW_HOLDERS`] holders is **widely held**: the index contains
-//! only its name, and its holders are looked up when they are needed.
+//! A lock can have thousands of holders, and one client can request it and cancel as often as it likes. A lock with
+//! more than [`FEW_HOLDERS`] holders is therefore treated as **widely held**: the index contains only its name, and its
+//! holders are looked up on demand.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
@@ -25,12 +24,11 @@ use super::lock::{Demand, FullLock, Grant, Lock, LockBefore};
 use super::reservations::NO_REQUEST;
 use super::steps::step;
 
-/// A lock with more holders is widely held. For other locks, the op enters the holders into the
-/// index one by one, which takes some µs. The limit is small in tests, because their machines have
-/// few sessions.
+/// A lock with more holders than this is widely held. For other locks, the op adds the holders to the index one by one,
+/// which takes a few µs. The limit is small in tests, because their machines have few sessions.
 const FEW_HOLDERS: usize = if cfg!(test) { 2 } else { 64 };
-/// Most effects that wait to be taken, apart from grants. They need a few MB. One round of ops
-/// causes far fewer.
+/// Maximum number of pending effects, not counting grants. They take up a few MB, and one round of ops produces far
+/// fewer.
 pub(super) const PENDING_MAX: usize = 64 << 10;
 
 /// Something to tell a client.
@@ -40,53 +38,51 @@ pub enum Effect {
     Revoke {
         /// The grant, and what the holder may keep.
         revoke: Revoke,
-        /// Whether the holder already knows that others wait, from the grant itself or because the
-        /// lock was widely held. Then the first notice can wait until revokes are repeated.
+        /// Whether the holder already knows that others are waiting, either from the grant itself or because the lock
+        /// was widely held. If so, the first notice can wait until revokes are repeated.
         told_by_grant: bool,
     },
-    /// A widely held lock has to be given up. [`Machine::outstanding_revokes`] names its holders.
+    /// A widely held lock has to be given up. [`Machine::outstanding_revokes`] lists its holders.
     WidelyHeld {
         /// Name of the widely held lock.
         name: LockName,
         /// Number of holders.
         holders: usize,
     },
-    /// Effects were dropped because too many waited: all revokes have to be derived again.
+    /// Effects were dropped because too many were pending, so all revokes must be derived again.
     Lost,
-    /// A queued acquire was granted by a later op. The notice is sent until the client acknowledges
-    /// it, because it cannot be derived from the state again.
+    /// A queued acquire was granted by a later op. The notice is resent until the client acknowledges it, because it
+    /// cannot be rederived from the state.
     Granted {
         /// The new holder.
         session: SessionId,
         /// Name of the granted lock.
         name: LockName,
-        /// Number of the acquire, or of the release with the requeue.
+        /// Request number of the acquire, or of the release that carried the requeue.
         acquire: RequestNumber,
         /// Fencing token of the grant.
         token: FencingToken,
         /// Whether waiters in the queue conflict with the grant.
         others_waiting: bool,
     },
-    /// An operator took a lock by force. Cannot be derived again, but each answer to a keep-alive
-    /// reports it.
+    /// An operator forcibly released a lock. This cannot be rederived, but every keep-alive response reports it.
     Forced {
         /// Session that held the lock.
         session: SessionId,
-        /// Name of the lock that was taken.
+        /// Name of the forcibly released lock.
         name: LockName,
         /// Fencing token of the grant.
         token: FencingToken,
     },
-    /// A recovery was assigned. Cannot be derived again, but each answer to a keep-alive reports
-    /// it.
+    /// A recovery was assigned. This cannot be rederived, but every keep-alive response reports it.
     Recover {
-        /// The session that has to recover.
+        /// The session that must perform the recovery.
         session: SessionId,
         /// The dead session.
         dead: DeadSession,
     },
-    /// A queued permit was granted, or an operator took a permit by force. As for locks, the notice
-    /// cannot be derived again.
+    /// A queued permit was granted, or an operator forcibly released a permit. As with locks, the notice cannot be
+    /// rederived.
     Permit {
         /// The session that asked for the permit.
         session: SessionId,
@@ -100,7 +96,7 @@ pub enum Effect {
 pub struct Revoke {
     /// Session that holds the lock.
     pub session: SessionId,
-    /// Name of the lock that others wait for.
+    /// Name of the lock that others are waiting for.
     pub name: LockName,
     /// Fencing token of the grant.
     pub token: FencingToken,
@@ -114,14 +110,13 @@ impl From<Revoke> for Notice {
     }
 }
 
-/// The index of revokes, and the effects since they were last taken.
+/// The revoke index, and the effects since they were last taken.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Effects {
     serving: bool,
     pending: Vec<Effect>,
     has_lost: bool,
-    /// Locks that each session has to give up or downgrade, without widely held ones. No set is
-    /// empty.
+    /// The locks that each session must give up or downgrade, excluding widely held ones. No set is empty.
     pub(super) asked: BTreeMap<SessionId, BTreeSet<LockName>>,
     /// Widely held locks that have to be given up.
     widely_held: BTreeSet<LockName>,
@@ -131,8 +126,8 @@ pub(super) struct Effects {
 }
 
 impl Effects {
-    /// Updates the index of revokes after a change of a lock, and reports the new revokes. `granted` contains the
-    /// grants that the op has begun.
+    /// Updates the revoke index after a lock has changed, and reports the new revokes. `granted` contains the grants
+    /// made by this op.
     ///
     /// The *demand* is what the queue needs from all holders: nothing, a downgrade or a release.
     pub(super) fn follow(&mut self, name: &LockName, lock: &FullLock, before: LockBefore, granted: &[Grant]) {
@@ -141,13 +136,13 @@ impl Effects {
         let is_widely_held = lock.holders.len() > FEW_HOLDERS;
 
         if is_widely_held {
-            // The index has only the name of such a lock, so the entries of its holders are removed once.
+            // The index only holds the name of such a lock, so its holders' entries are removed once.
             if !was_widely_held {
                 for &session in lock.holders.keys() {
                     self.withdraw(session, name);
                 }
             }
-            // All its grants are shared, so a demand to downgrade does not concern them.
+            // All its grants are shared, so a demand to downgrade does not affect them.
             self.follow_widely_held(name, lock.holders.len(), demand == Demand::Release, granted);
             return;
         }
@@ -155,16 +150,17 @@ impl Effects {
         if was_widely_held {
             self.widely_held.remove(name);
         } else if demand == before.demand {
-            // The entries of the earlier holders are still right. A new holder counts as told, because its grant says
-            // that others wait.
+            // The entries of the earlier holders are still correct. A new holder counts as told, because its grant says
+            // that others are waiting.
             for grant in granted {
                 self.follow_holder(name, lock, grant, true);
             }
             return;
         }
 
-        // The demand has changed, or the lock was widely held and its holders have no entries. In the second case, an
-        // earlier demand to release was reported for all of them. A new holder learns of waiters with its grant.
+        // Either the demand has changed, or the lock was widely held and its holders have no entries. In the second
+        // case, any earlier demand to release was reported to all of them. A new holder learns about waiters from its
+        // grant.
         let were_all_told = was_widely_held && before.demand == Demand::Release;
         for grant in lock.holders.values() {
             let is_told = were_all_told || granted.iter().any(|new| new.session == grant.session);
@@ -172,7 +168,8 @@ impl Effects {
         }
     }
 
-    /// Adds or removes the revoke of one grant. `is_told` says whether its holder already knows that others wait.
+    /// Adds or removes the revoke for one grant. `is_told` says whether its holder already knows that others are
+    /// waiting.
     fn follow_holder(&mut self, name: &LockName, lock: &FullLock, grant: &Grant, is_told: bool) {
         match lock.demand().target(grant.mode()) {
             Some(target) => {
@@ -209,9 +206,8 @@ impl Effects {
         self.report(|| Effect::Revoke { revoke, told_by_grant });
     }
 
-    /// Removes a revoke from the index. The client does not have to be told. A revoke names its
-    /// grant, so a late one does no harm, and the revoker reads the index before it repeats a
-    /// revoke.
+    /// Removes a revoke from the index. The client does not need to be told: a revoke identifies its grant, so a late
+    /// one does no harm, and the revoker checks the index before repeating one.
     pub(super) fn withdraw(&mut self, session: SessionId, name: &LockName) {
         step();
         let Some(names) = self.asked.get_mut(&session) else { return };
@@ -221,9 +217,9 @@ impl Effects {
         }
     }
 
-    /// Collects an effect. If too many effects wait, further ones are dropped, because they can be
-    /// derived again or are reported with each keep-alive. Grants are always collected. Each grant
-    /// has removed a waiter from a queue, which limits their number.
+    /// Collects an effect. If too many are pending, further ones are dropped, because they can be rederived or are
+    /// reported with every keep-alive. Grants are always collected, and their number is bounded because each one
+    /// removed a waiter from a queue.
     pub(super) fn report(&mut self, effect: impl FnOnce() -> Effect) {
         if !self.serving {
             return;
@@ -240,8 +236,8 @@ impl Effects {
 }
 
 impl Machine {
-    /// Switches the collection of effects on or off, drops those that were collected, and stops all
-    /// watches. A member that begins to serve goes through [`Machine::outstanding_revokes`] once.
+    /// Turns effect collection on or off, drops the effects collected so far, and stops all watches. A member that
+    /// becomes the active primary goes through [`Machine::outstanding_revokes`] once.
     pub fn set_serving(&mut self, serving: bool) {
         self.effects.serving = serving;
         self.effects.pending = Vec::new();
@@ -250,14 +246,14 @@ impl Machine {
         self.effects.has_lost = false;
     }
 
-    /// The effects of the ops since the last call, in order. Empty unless this member serves.
+    /// Returns the effects of the ops since the last call, in order. Empty unless this member is the active primary.
     pub fn take_effects(&mut self) -> Vec<Effect> {
         if self.effects.has_lost {
             self.effects.has_lost = false;
             self.effects.pending.push(Effect::Lost);
         }
 
-        // Parked locks and reservations have no client to tell. Only the grant of a reservation has `NO_REQUEST`.
+        // Parked locks and reservations have no client to notify. Only a reservation's grant has `NO_REQUEST`.
         self.effects.pending.retain_mut(|effect| match effect {
             Effect::Revoke { revoke, .. } => {
                 // The borrower of a reserved lock cannot downgrade, so it has to release.
@@ -272,10 +268,10 @@ impl Machine {
         std::mem::take(&mut self.effects.pending)
     }
 
-    /// The revokes that follow from the state: at most `limit`, beginning behind `after`, the last
-    /// revoke of the previous page. The revokes of other locks come first, by session and name.
-    /// Those of widely held locks follow, by name and session. If a lock becomes widely held
-    /// between two pages, some of its revokes can be missing. Keep-alives report them.
+    /// Returns up to `limit` of the revokes that follow from the state, starting after `after`, the last revoke of the
+    /// previous page. Revokes of ordinary locks come first, sorted by session and name, followed by those of widely
+    /// held locks, sorted by name and session. If a lock becomes widely held between two pages, some of its revokes may
+    /// be missed, but keep-alives still report them.
     pub fn outstanding_revokes(&self, after: Option<&(SessionId, LockName)>, limit: usize) -> Vec<Revoke> {
         let has_reached_widely_held = after.is_some_and(|(_, name)| self.effects.widely_held.contains(name));
         if has_reached_widely_held {
@@ -286,8 +282,7 @@ impl Machine {
 
     fn revokes_by_session(&self, after: Option<&(SessionId, LockName)>) -> impl Iterator<Item = Revoke> {
         let first = after.map_or(SessionId(0), |(session, _)| *session);
-        // Dead sessions are skipped as a whole, because each can have a million names until it is
-        // swept.
+        // Skip dead sessions entirely, because each can have a million names until it is swept.
         let asked = self.effects.asked.range(first..).filter(|(session, _)| self.sessions.live(**session).is_some());
         asked.flat_map(move |(&session, names)| {
             let last = after.filter(|(last, _)| *last == session).map(|(_, name)| name);
@@ -307,7 +302,7 @@ impl Machine {
         })
     }
 
-    /// The revokes of one session by name, after `after`, at most `limit`.
+    /// Up to `limit` of one session's revokes, sorted by name and starting after `after`.
     pub(crate) fn revokes_behind(&self, session: SessionId, after: Option<&LockName>, limit: usize) -> Vec<Revoke> {
         let Some(entry) = self.sessions.live(session) else { return Vec::new() };
         let asked = self.effects.asked.get(&session).into_iter();
@@ -320,9 +315,9 @@ impl Machine {
         names.into_iter().filter_map(|name| self.revoke_of(session, name)).collect()
     }
 
-    /// The notices of one session: recoveries, forced locks and permits, then revokes; and whether
-    /// there are more than `limit`. With [`lock_protocol::NOTICES_MAX`], all locks taken by force
-    /// fit into the answer to a keep-alive.
+    /// Returns one session's notices (recoveries, forcibly released locks and permits, then revokes), and whether there
+    /// are more than `limit`. With [`lock_protocol::NOTICES_MAX`], all forcibly released locks fit in one keep-alive
+    /// response.
     pub fn revokes_of(&self, session: SessionId, limit: usize) -> (Vec<Notice>, bool) {
         let revokes = self.revokes_behind(session, None, limit + 1).into_iter().map(Notice::from);
         let (recoveries, more) = self.recoveries_of(session);
@@ -337,8 +332,8 @@ impl Machine {
         self.revoke_of(session, name).filter(|revoke| revoke.token == token).map(|revoke| revoke.target)
     }
 
-    /// The revoke of this session's grant, derived from the lock. `None` for a dead session,
-    /// because a sweep frees its locks, and for a parking session.
+    /// The revoke for this session's grant, derived from the lock. `None` for a parking session, and for a dead
+    /// session, whose locks are freed by a sweep.
     fn revoke_of(&self, session: SessionId, name: &LockName) -> Option<Revoke> {
         if self.sessions.live(session)?.is_parking {
             return None;

@@ -1,21 +1,20 @@
-//! Locks that an operator takes by force.
+//! Locks that an operator forcibly releases.
 //!
-//! Why it is right (L23): the holder may rely on its grant until its lease would have ended,
-//! counted from a keep-alive that it sent before the op. So the lock stays blocked for all others
-//! until the holder confirms the forced release, or until service time has advanced by the lease
-//! and one tick cap (see `time.rs`). The cap is needed because the next tick also adds time from
-//! before the op.
+//! Why this is safe (L23): the holder may rely on its grant until its lease would have expired, measured from a
+//! keep-alive that it sent before the op. The lock therefore stays blocked for everyone else until the holder confirms
+//! the forced release, or until service time has advanced by the lease plus one tick cap (see `time.rs`). The cap is
+//! needed because the next tick also adds time from before the op.
 //!
-//! From the op on, each answer to a keep-alive tells the holder, even after the lock is free.
-//! Otherwise, a client that returns late would continue to use a lock that another session holds.
-//! So the session remembers each forced grant until the client confirms it.
+//! From the op on, every keep-alive response notifies the holder, even after the lock is free. Otherwise, a client that
+//! comes back late would keep using a lock that another session holds. The session therefore remembers each forced
+//! grant until the client confirms it.
 //!
-//! The client confirms by releasing the grant. So a client that does not know forced releases also
-//! confirms, when it releases the lock. The death of the session also ends the wait, unless the
-//! session has to be recovered first; see `retained.rs`.
+//! The client confirms by releasing the grant, so even a client that does not know about forced releases confirms once
+//! it releases the lock. The wait also ends when the session dies, unless the session has to be recovered first; see
+//! `retained.rs`.
 //!
-//! Two kinds of holder have no client. A *reservation* is a session that holds a lock for a named holder. A *parked*
-//! lock is on its way between two clients: one has *transferred* it, and the other has yet to *claim* it.
+//! Two kinds of holder have no client. A reservation is a session that holds a lock for a named holder. A parked lock
+//! is on its way between two clients: one has transferred it, and the other has yet to claim it.
 
 use std::collections::BTreeSet;
 
@@ -32,29 +31,29 @@ use super::sessions::Sessions;
 use super::sweep::SWEEP_MAX_STEPS;
 use super::{Machine, time::ServiceTime};
 
-/// Most unconfirmed forced grants of a session. All of them fit into one answer to a keep-alive,
-/// with room for revokes.
+/// Maximum number of unconfirmed forced grants per session. They all fit in one keep-alive response, with room left for
+/// revokes.
 pub const FORCED_MAX: usize = lock_protocol::NOTICES_MAX / 2;
 
-/// Reasons why a forced release without `--without-recovery` does not free the lock of a dead
-/// session. Like all texts in replies, they stay the same in all releases; see `requests.rs`.
+/// Reasons why a forced release without `--without-recovery` does not free a dead session's lock. Like all text in
+/// replies, they must stay the same across versions; see `requests.rs`.
 pub(super) const WAITS_FOR_RECOVERY: &str =
     "its holder is dead and not recovered: let a session of its group do that, or say --without-recovery";
 pub(super) const WAITS_FOR_DELAY: &str =
     "its holder is dead, and its lock delay is not over: wait for the end of it, or say --without-recovery";
 
-/// A grant that an operator ended by force, and whose holder has not confirmed it.
+/// A grant that an operator has forcibly released, and whose holder has not confirmed that yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Forced {
     pub(super) token: FencingToken,
     pub(super) mode: Mode,
-    /// Number of the acquire, or of the release with the requeue.
+    /// Request number of the acquire, or of the release that carried the requeue.
     pub(super) acquire: RequestNumber,
-    /// Service time until which the lock is blocked, µs. `None` if it is not blocked any more.
+    /// Service time until which the lock is blocked, in µs. `None` if it is no longer blocked.
     pub(super) blocked_until_us: Option<u64>,
 }
 
-/// The blocked locks of all live sessions, by the service time at which they become free, µs.
+/// The blocked locks of all live sessions, keyed by the service time at which they become free, in µs.
 #[derive(Clone, Debug, Default)]
 pub(super) struct BlockedLocks(BTreeSet<(u64, SessionId, LockName)>);
 
@@ -70,7 +69,7 @@ impl BlockedLocks {
 }
 
 impl Sessions {
-    /// Remembers that a grant of a live session was ended by force.
+    /// Records that a live session's grant was forcibly released.
     pub(super) fn force(&mut self, op: u64, id: SessionId, name: LockName, forced: Forced) {
         let Some(session) = self.get_mut(id) else { return };
         session.changed = op;
@@ -81,7 +80,7 @@ impl Sessions {
         }
     }
 
-    /// Ends the blocking of a lock. Returns whether it was blocked.
+    /// Unblocks a lock. Returns whether it was blocked.
     fn unblock(&mut self, op: u64, id: SessionId, name: &LockName) -> bool {
         let Some(session) = self.get_mut(id) else { return false };
         session.changed = op;
@@ -102,8 +101,8 @@ impl Sessions {
 }
 
 impl Machine {
-    /// Ends the grants of a lock that have the given token. The reply lists their sessions, each with the time for
-    /// which it still blocks the lock. With `now`, the operator skips that wait.
+    /// Forcibly releases a lock's grants with the given token. The reply lists their sessions, each with how long it
+    /// will still block the lock. With `now`, the operator skips that wait.
     pub(super) fn on_force(&mut self, force: &ForceRelease) -> Reply {
         let ForceRelease { ref name, token, now } = *force;
 
@@ -114,9 +113,9 @@ impl Machine {
             return Reply::Refused(reason.into());
         }
 
-        // A reservation has no client that could confirm. It ends when the time guaranteed to its holder is over (L42).
-        // The token can instead be outdated, or belong to a client that has borrowed the lock. The reservation must
-        // then stay. `force_reservation` returns `None` if the reservation has already ended.
+        // A reservation has no client that could confirm, so it ends when its guaranteed validity runs out (L42). It
+        // must stay, however, if the token is outdated or belongs to a client that has borrowed the lock.
+        // `force_reservation` returns `None` if the reservation has already ended.
         if let Some(reservation) = self.sessions.reservations.of_lock(name)
             && self.current_grant(reservation, name, token).is_some()
             && let Some(reply) = self.force_reservation(reservation, now)
@@ -124,7 +123,7 @@ impl Machine {
             return reply;
         }
 
-        // No process uses a lock between its transfer and its claim, so it becomes free at once (L40).
+        // No process uses a lock between its transfer and its claim, so it can be freed immediately (L40).
         if let Some(parked) = self.parked_lock(name)
             && parked.token == token
         {
@@ -141,15 +140,15 @@ impl Machine {
         self.sessions.live(grant.session)?.is_recovery_required().then_some(grant.session)
     }
 
-    /// The usual case of [`Machine::on_force`], in which clients hold the lock. It ends all grants with the token, or
-    /// none if one of their sessions has reached [`FORCED_MAX`].
+    /// The usual case of [`Machine::on_force`], in which clients hold the lock. It releases all grants with the token,
+    /// or none if one of their sessions has reached [`FORCED_MAX`].
     fn force_client_grants(&mut self, name: &LockName, token: FencingToken, now: bool) -> Reply {
         let grants = self.live_grants(name, token);
 
-        // A repeated call must not start the wait again. It only reports the rest of the wait, or skips it.
+        // A repeated call must not restart the wait. It only reports the remaining wait, or skips it.
         let not_yet_forced: Vec<_> = grants.iter().filter(|grant| self.forced(grant.session, name).is_none()).collect();
         if not_yet_forced.iter().any(|grant| self.is_at_forced_limit(grant.session)) {
-            // `core/primary/answers.rs` replaces this text by a clearer one.
+            // `core/primary/answers.rs` replaces this text with a clearer one.
             return Reply::Busy(format!(
                 "at most {FORCED_MAX} tenures of a session are ended by force and not confirmed"
             ));
@@ -169,8 +168,8 @@ impl Machine {
         Reply::Forced(ended)
     }
 
-    /// The grants of a lock with this token. Shared grants that one op has made have the same token. Grants of dead
-    /// sessions do not count, because a sweep frees them.
+    /// A lock's grants with this token. Shared grants made by the same op share a token. Dead sessions' grants do not
+    /// count, because a sweep frees them.
     fn live_grants(&self, name: &LockName, token: FencingToken) -> Vec<Grant> {
         let Some(lock) = self.table.get(name) else { return Vec::new() };
         lock.holders().filter(|grant| grant.token() == token && self.lives(grant.session)).copied().collect()
@@ -180,14 +179,14 @@ impl Machine {
         self.sessions.live(session).is_some_and(|entry| entry.forced.len() >= FORCED_MAX)
     }
 
-    /// Frees a retained lock, whatever it waits for.
+    /// Frees a retained lock, regardless of what it is waiting for.
     pub(super) fn on_force_retained(&mut self, name: &LockName, token: FencingToken) -> Reply {
         let Some(session) = self.retaining_session(name, token) else { return Reply::Forced(Vec::new()) };
         self.effects.history.force(Resource::Lock(name.clone()), session, token, token.0);
         self.statistics.forced += 1;
         self.release_lock(session, name);
 
-        // After its last lock, the dead session has nothing left to recover or delay, so it is removed.
+        // Once its last lock is gone, the dead session has nothing left to recover or delay, so it is removed.
         if let Some(entry) = self.sessions.get(session)
             && entry.is_swept()
             && entry.held.is_empty()
@@ -198,14 +197,14 @@ impl Machine {
         Reply::Forced(vec![ForcedGrant { session, withheld_ms: None }])
     }
 
-    /// The dead session that retains the lock by this grant, if there is one. A retained lock is
-    /// exclusive, so it has one holder.
+    /// The dead session that retains the lock through this grant, if any. A retained lock is exclusive, so it has a
+    /// single holder.
     fn retaining_session(&self, name: &LockName, token: FencingToken) -> Option<SessionId> {
         let grant = self.table.get(name)?.holders().find(|grant| grant.token() == token)?;
         if self.is_retained(grant.session, name) { Some(grant.session) } else { None }
     }
 
-    /// Marks a grant as forced and tells its holder. The grant stays in the table, where it blocks the lock.
+    /// Marks a grant as forced and notifies its holder. The grant stays in the table, where it blocks the lock.
     fn end_by_force(&mut self, name: &LockName, grant: &Grant) {
         let session = grant.session;
         let token = grant.token();
@@ -217,7 +216,7 @@ impl Machine {
         self.effects.report(|| Effect::Forced { session, name: name.clone(), token });
     }
 
-    /// This session's grant of this lock that was ended by force and is not confirmed.
+    /// This session's forcibly released, unconfirmed grant of this lock.
     pub(super) fn forced(&self, session: SessionId, name: &LockName) -> Option<Forced> {
         self.sessions.live(session)?.forced.get(name).copied()
     }
@@ -227,7 +226,7 @@ impl Machine {
         self.sessions.blocked.0.first().is_some_and(|(until_us, ..)| *until_us <= self.time.0)
     }
 
-    /// Frees blocked locks that are due, in up to `steps` steps. Returns how many steps are left.
+    /// Frees blocked locks that are due, using up to `steps` steps. Returns how many steps are left.
     pub(super) fn free_due_blocked(&mut self, mut steps: usize) -> usize {
         while steps > 0
             && self.is_unblocking_due()
@@ -253,16 +252,14 @@ impl Machine {
         }
     }
 
-    /// The notices about forced grants of one session. Every answer to a keep-alive must contain
-    /// all of them.
+    /// The notices for one session's forced grants. Every keep-alive response must contain all of them.
     pub(super) fn forced_notices(&self, session: SessionId) -> impl Iterator<Item = Notice> {
         let forced = self.sessions.live(session).into_iter().flat_map(|entry| &entry.forced);
         forced.map(|(name, forced)| Notice::Forced { name: name.clone(), token: forced.token })
     }
 
     pub(super) fn on_read_forced(&self, name: &LockName) -> QueryAnswer {
-        // Searches the blocked locks, because there are few of them. This lock can have thousands
-        // of holders.
+        // Search the blocked locks, because they are few while this lock may have thousands of holders.
         let blocked = self.sessions.blocked.0.iter().filter(|(_, _, of)| of == name);
         let mut sessions: Vec<SessionId> = blocked.map(|(_, session, _)| *session).collect();
         sessions.sort_unstable();

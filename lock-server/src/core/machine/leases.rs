@@ -1,4 +1,4 @@
-//! The lengths of the leases in use.
+//! The lease durations in use.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::sessions::Session;
 
-/// Number of sessions with each lease, including dead ones: first those of clients, then the parking sessions.
+/// Number of sessions per lease duration, including dead ones: first client sessions, then parking sessions.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leases([BTreeMap<Duration, usize>; 2]);
 

@@ -1,12 +1,12 @@
-//! The levels of the state (L36).
+//! Feature levels of the replicated state (L36).
 //!
-//! A *level* is the oldest [`wire::REVISION`] whose members can execute all ops of a log and read its snapshots. Each
-//! op raises the state to the level that introduced it. Some ops act differently at lower levels, and old logs replay
-//! through those rules. The numbers are stored, so they never change.
+//! A *level* is the oldest [`wire::REVISION`] whose members can execute all ops in a log and read its snapshots. Each
+//! op raises the state to the level that introduced it. Some ops behave differently at lower levels, and old logs are
+//! replayed under those rules. The numbers are persisted, so they must never change.
 //!
-//! **Every view that this version serves has level 10 from its first op on**, see [`Machine::first_op_of_view`]. So no
-//! handler has to ask whether a feature is enabled. That op is safe at any time, because members connect only to
-//! members that know it.
+//! **Every view that this version serves is at level 10 from its first op**; see [`Machine::first_op_of_view`].
+//! Handlers therefore never have to check whether a feature is enabled. That op is safe at any time, because members
+//! only connect to members that understand it.
 
 use super::{Machine, Op};
 
@@ -16,16 +16,16 @@ pub const FIRST: u32 = 0;
 pub const VALUES: u32 = 1;
 /// Permits and marks.
 pub const PERMITS: u32 = 4;
-/// Owners, quotas, evictions and the outcomes of runs.
+/// Owners, quotas, evictions and run outcomes.
 pub const TEAMS: u32 = 6;
-/// Transfers, changes of a schedule, and raises of the tokens.
+/// Transfers, schedule changes and token raises.
 pub const TRANSFERS: u32 = 7;
 /// Reservations.
 pub const RESERVATIONS: u32 = 10;
 /// The highest level of any op.
 pub const HIGHEST: u32 = RESERVATIONS;
 
-/// The oldest version of the server that can run a state of this level.
+/// The oldest server version that can run a state at this level.
 pub(crate) fn oldest_version(level: u32) -> &'static str {
     match level {
         FIRST => "0.1.0",
@@ -38,12 +38,13 @@ pub(crate) fn oldest_version(level: u32) -> &'static str {
 }
 
 impl Machine {
-    /// The op that must precede all others of a view, given the state after all earlier views. It raises the level to
-    /// 10, and clock tokens to the majority's wall-clock time.
+    /// The op that must precede all others in a view, given the state after all earlier views. It raises the level to
+    /// 10, and raises clock tokens to the majority's wall-clock time.
     ///
-    /// Only a new cluster follows the setting `tokens`. Any other keeps its kind of tokens, because its users may store
-    /// them in 32 bits. A cluster is new until it has executed an op, and so has issued no token. That is a fact of the
-    /// replicated state, so it holds for whichever member serves first, and never for a restored cluster.
+    /// Only a new cluster follows the `tokens` setting. Any other keeps its kind of tokens, because its users may store
+    /// them in 32 bits. A cluster counts as new until it has executed an op, so it has not issued any tokens. This is a
+    /// property of the replicated state, so it holds for whichever member becomes primary first, and never for a
+    /// restored cluster.
     pub(crate) fn first_op_of_view(&self, wants_clock_tokens: bool, majority_time_us: u64) -> Option<Op> {
         let is_new = self.applied == 0;
         let follows_clock = self.has_clock_tokens() || (is_new && wants_clock_tokens);
@@ -56,7 +57,7 @@ impl Machine {
 
     /// The level of the state.
     pub fn needed_revision(&self) -> u32 {
-        // Each flag says that the log has had an op of that level. The newest one decides.
+        // Each flag says that the log has contained an op of that level. The highest one wins.
         if self.has_level_10 {
             return RESERVATIONS;
         }
@@ -72,7 +73,7 @@ impl Machine {
         if self.has_published { VALUES } else { FIRST }
     }
 
-    /// Raises the state to the level of an op, before it is executed. Only a stored value raises it to [`VALUES`].
+    /// Raises the state to an op's level before the op is executed. Only storing a value raises it to [`VALUES`].
     pub(super) fn raise_level(&mut self, level: u32) {
         if level >= TEAMS {
             self.enable_teams();

@@ -1,52 +1,51 @@
-//! Limits that change what an op does. They are part of the state and of snapshots, because members
-//! with different limits would execute the same op differently. Only [`Limits::entries`] is not
-//! part of them, because it is the same in all machines.
+//! Limits that affect what an op does. They are part of the state and of snapshots, because members with different
+//! limits would execute the same op differently. The exception is [`Limits::entries`], which is the same in all
+//! machines.
 
 use serde::{Deserialize, Serialize};
 
-/// Most entries of all sessions together. A held lock counts as one entry, a remembered outcome as
-/// one, and a place in a queue as [`PLACE_ENTRIES`].
+/// Maximum number of entries across all sessions. A held lock counts as one entry, a remembered outcome as one, and a
+/// place in a queue as [`PLACE_ENTRIES`].
 ///
-/// The other limits allow more locks and outcomes than fit into any memory, if many sessions use
-/// them fully. Then all members would run out of memory at the same time. A held lock takes 200
-/// bytes with a name of 32 bytes, and 420 with the longest name. So all entries take 0.8 GB of
-/// memory, or 1.7 GB at most. A snapshot is smaller than a third of what other members accept.
+/// If many sessions used the other limits in full, the locks and outcomes would not fit in any memory, and all members
+/// would run out of it at the same time. A held lock takes 200 bytes with a 32-byte name, and 420 with the longest
+/// name, so the entries take 0.8 GB in total, or 1.7 GB at worst. A snapshot is less than a third of the size that
+/// other members accept.
 pub(super) const ENTRIES_MAX: u64 = 4_000_000;
-/// Entries that a place in a queue counts as. A place in an otherwise empty queue takes 1300 bytes.
-/// Most of them are for the lock itself.
+/// Cost of a place in a queue, in entries. A place in an otherwise empty queue takes 1300 bytes, mostly for the lock
+/// itself.
 pub(super) const PLACE_ENTRIES: u64 = 4;
-/// Entries that a permit counts as, whether it is held or waits. So a grant never needs room.
+/// Cost of a permit, in entries. It is the same whether the permit is held or waiting, so a grant never needs extra
+/// room.
 pub(super) const PERMIT_ENTRIES: u64 = 4;
-/// Entries that a parking session counts as, in addition to the one of its lock.
+/// Cost of a parking session, in entries, on top of the one for its lock.
 pub(super) const PARKING_ENTRIES: u64 = 7;
-/// Entries that a mark counts as, until marks have their own budget. It has three texts of up to 255 bytes.
+/// Cost of a mark, in entries, until marks have their own budget. A mark has three strings of up to 255 bytes.
 pub(super) const MARK_ENTRIES: u64 = 4;
-/// Largest size of an entry in a snapshot: a name of 255 bytes, and seven numbers.
+/// Maximum size of an entry in a snapshot: a 255-byte name and seven numbers.
 pub(super) const ENTRY_MAX_BYTES: u64 = 320;
 const _: () = assert!(ENTRIES_MAX * ENTRY_MAX_BYTES < rsm::limits::SNAPSHOT_MAX_BYTES / 3);
-/// Largest size of a mark in a snapshot, with its owner, its schedule and the mark of an earlier run.
+/// Maximum size of a mark in a snapshot, including its owner, its schedule and the mark of an earlier run.
 const MARK_MAX_BYTES: u64 = 2400;
 const _: () =
     assert!(ENTRIES_MAX * (ENTRY_MAX_BYTES + MARK_MAX_BYTES / MARK_ENTRIES) < rsm::limits::SNAPSHOT_MAX_BYTES);
-/// Size of a session's request window when all entries are taken. Clients must still be able to
-/// release locks then, and the outcomes of these requests are remembered. With 100,000 sessions,
-/// these are at most 6.4 million outcomes of about 60 bytes.
+/// Size of a session's request window when all entries are in use. Clients must still be able to release locks, and the
+/// outcomes of those requests are remembered. With 100,000 sessions, that is at most 6.4 million outcomes of about 60
+/// bytes each.
 pub(super) const WINDOW_WITHOUT_ROOM: u64 = 64;
 
 /// Limits on the size of the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Most sessions, including dead ones that are not swept yet.
+    /// Maximum number of sessions, including dead ones that have not been swept yet.
     pub sessions: u64,
-    /// Most locks that a session holds or waits for.
+    /// Maximum number of locks that a session can hold or wait for.
     pub locks_per_session: u64,
-    /// Most queues of locks in which a session waits. Also most permits that it holds or waits for.
+    /// Maximum number of lock queues that a session can wait in, and also of permits that it can hold or wait for.
     pub waiters_per_session: u64,
-    /// Size of a session's window of request numbers, from its floor on. It limits the number of
-    /// remembered outcomes.
+    /// Size of a session's request window, starting at its floor. It bounds the number of remembered outcomes.
     pub request_window: u64,
-    /// Most entries of all sessions together. Only tests change it, and it is not part of
-    /// snapshots.
+    /// Maximum number of entries across all sessions. Only tests change it, and it is not part of snapshots.
     #[serde(skip, default = "entries_max")]
     pub entries: u64,
 }
@@ -64,12 +63,13 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Most marks: as many as an earlier version could store in its lock entries.
+    /// Maximum number of marks: as many as an earlier version could store in its lock entries.
     pub(super) fn marks(&self) -> u64 {
         self.entries / MARK_ENTRIES
     }
 
-    /// Most reservations. They take less than three quarters of the entries, so they cannot keep clients out.
+    /// Maximum number of reservations. They take up less than three quarters of the entries, so they cannot lock
+    /// clients out.
     pub(super) fn reservations(&self) -> u64 {
         self.entries / 16
     }
@@ -79,7 +79,7 @@ fn entries_max() -> u64 {
     ENTRIES_MAX
 }
 
-/// Entries that the acquire of one lock takes: those of a place in the queue, or one for a held lock.
+/// Entries needed to acquire one lock: those for a place in the queue, or one for a held lock.
 pub(super) fn entries_of_acquire(must_queue: bool) -> u64 {
     if must_queue { PLACE_ENTRIES } else { 1 }
 }

@@ -1,4 +1,4 @@
-//! Pages of permits, marks, sessions and waits. They are read without an op.
+//! Paged listings of permits, marks, sessions and waits, which are read without an op.
 
 use std::ops::Bound::{self, Excluded, Unbounded};
 use std::ops::ControlFlow;
@@ -17,12 +17,12 @@ use super::time::ServiceTime;
 
 /// A page ends with the entry that reaches this size.
 const PAGE_BYTES: usize = 128 << 10;
-/// Size of an entry without its texts, roughly.
+/// Approximate size of an entry, excluding its strings.
 const ENTRY_BYTES: usize = 60;
-/// Most locks and semaphores that one page of waits looks at. That takes less than a millisecond.
-/// The limit is small in tests, because their machines have few locks.
+/// Maximum number of locks and semaphores examined for one page of waits, which takes less than a millisecond. The
+/// limit is small in tests, because their machines have few locks.
 const LOOKED_AT_MAX: usize = if cfg!(test) { 3 } else { 32_768 };
-/// Most entries of a page. Small in tests, for the same reason.
+/// Maximum number of entries per page. Small in tests, for the same reason.
 const ENTRIES_MAX: usize = if cfg!(test) { 4 } else { PAGE_MAX_ENTRIES };
 
 /// How much of a page is used.
@@ -33,7 +33,7 @@ struct Filled {
 }
 
 impl Filled {
-    /// Counts an entry with these texts. Returns whether the page is full.
+    /// Counts an entry with these strings. Returns whether the page is full.
     fn add(&mut self, texts: [&str; 3]) -> bool {
         self.entries += 1;
         self.bytes += ENTRY_BYTES + texts.iter().map(|text| text.len()).sum::<usize>();
@@ -55,7 +55,7 @@ pub(super) fn page<T>(mut entries: impl Iterator<Item = T>, texts: fn(&T) -> [&s
     (page, false)
 }
 
-/// A page of waits that is being written.
+/// A page of waits under construction.
 #[derive(Default)]
 struct Waits {
     queues: Vec<WaitQueue>,
@@ -81,8 +81,8 @@ fn rest_of(name: &LockName, after: Option<&WaitsPosition>) -> Rest {
 }
 
 impl Waits {
-    /// Adds the holders and then the waiters of one lock or semaphore, which come with their sort keys. If the page
-    /// becomes full, it breaks with the position of the last entry, behind which the next page begins.
+    /// Adds the holders and then the waiters of one lock or semaphore, each given with its sort key. If the page fills
+    /// up, breaks with the position of the last entry, after which the next page begins.
     fn add(
         &mut self,
         resource: Resource,
@@ -114,13 +114,13 @@ impl Waits {
         flow
     }
 
-    /// Counts a lock or semaphore that is done. Breaks if the page has looked at enough of them.
+    /// Counts a lock or semaphore as done. Breaks if the page has examined enough of them.
     fn pass(&mut self, resource: impl FnOnce() -> Resource) -> ControlFlow<WaitsPosition> {
         self.looked_at += 1;
         if self.looked_at < LOOKED_AT_MAX {
             return ControlFlow::Continue(());
         }
-        // This position is behind all waiters, so the next page lists nothing of this resource again.
+        // This position is past all waiters, so the next page does not list this resource again.
         ControlFlow::Break(WaitsPosition { resource: resource(), is_waiter: true, key: u64::MAX })
     }
 }
@@ -177,7 +177,7 @@ impl Machine {
         Page { entries, more }
     }
 
-    /// Leaves out the reservations, so that a tool that ends the sessions of a host does not end them.
+    /// Omits reservations, so that a tool that ends a host's sessions does not end them too.
     fn listed_sessions(&self, after: Option<SessionId>) -> impl Iterator<Item = (SessionId, &Session)> {
         self.sessions.after(after).filter(|(_, session)| session.reservation().is_none())
     }
@@ -191,7 +191,7 @@ impl Machine {
         Page { entries, more }
     }
 
-    /// The semaphores with this prefix, from the name `from` on.
+    /// The semaphores with this prefix, starting at the name `from`.
     fn semaphores_from(&self, prefix: &str, from: Option<&LockName>) -> impl Iterator<Item = (&LockName, &Semaphore)> {
         let start = first_name(prefix, from.map_or(Unbounded, Bound::Included));
         let semaphores = start.into_iter().flat_map(|start| self.semaphores.by_name.range((start, Unbounded)));
@@ -224,14 +224,14 @@ impl Machine {
         }
     }
 
-    /// A new session has up to one tick cap more than its lease, which would only confuse people.
+    /// A new session has up to one tick cap more than its lease left, which would only confuse users.
     fn lease_left_ms(&self, session: SessionId) -> Option<u64> {
         let session = self.sessions.live(session)?;
         Some(ServiceTime(session.deadline_us.min(self.time.renewed_until(session.lease))).ms_since(self.time.0))
     }
 
-    /// Fills a page with the locks, and then the semaphores, that have this prefix and a waiter. `after` is the end of
-    /// the previous page. Breaks with the end of this page, unless the listing is complete.
+    /// Fills a page with the locks, and then the semaphores, that have this prefix and a waiter. `after` is where the
+    /// previous page ended. Breaks with the end of this page, unless the listing is complete.
     fn list_waits(&self, prefix: &str, after: Option<&WaitsPosition>, waits: &mut Waits) -> ControlFlow<WaitsPosition> {
         let are_locks_listed = after.is_some_and(|after| matches!(after.resource, Resource::Semaphore(_)));
         if are_locks_listed {
@@ -248,7 +248,7 @@ impl Machine {
         after: Option<&WaitsPosition>,
         waits: &mut Waits,
     ) -> ControlFlow<WaitsPosition> {
-        // The previous page can have ended within a lock, so that lock is read again.
+        // The previous page may have ended in the middle of a lock, so that lock is read again.
         let from = after.map_or(Unbounded, |after| Bound::Included(after.resource.name()));
         let Some(start) = first_name(prefix, from) else { return ControlFlow::Continue(()) };
 

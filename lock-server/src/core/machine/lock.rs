@@ -1,9 +1,9 @@
 //! One lock: its grants and its queue.
 //!
-//! A million locks that are simply held must fit in 200 bytes each. So a lock that has not changed
-//! since its grant has a short form: one holder, no waiter, last changed by the op that is its
-//! fencing token. For any other lock, the data is in a box. A [`Lock`] has only 32 bytes, because
-//! the compiler tells the two forms apart by a bit pattern that no grant has.
+//! A million locks that are simply held must fit in 200 bytes each, so a lock that has not changed since it was granted
+//! uses a short form: one holder, no waiters, and last changed by the op that is its fencing token. Any other lock
+//! keeps its data in a box. A [`Lock`] takes only 32 bytes, because the compiler tells the two forms apart by a bit
+//! pattern that no grant can have.
 //!
 //! A *widely held lock* has hundreds of shared holders.
 
@@ -19,11 +19,11 @@ use super::values::GrantValue;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Grant {
     pub(super) session: SessionId,
-    /// Number of the acquire, or of the release with the requeue.
+    /// Request number of the acquire, or of the release that carried the requeue.
     pub(super) acquire: RequestNumber,
-    /// Service time of the grant, µs.
+    /// Service time of the grant, in µs.
     pub(super) since_us: u64,
-    /// Fencing token and mode: token * 2, + 1 if exclusive. Tokens are op numbers, from 1 to below
+    /// Fencing token and mode, packed as token * 2, plus 1 if exclusive. Tokens are op numbers, at least 1 and below
     /// 2^53.
     bits: NonZeroU64,
 }
@@ -66,11 +66,11 @@ pub(super) enum Lock {
 
 const _: () = assert!(size_of::<Lock>() == 32);
 
-/// A lock with several holders, with waiters, or with a change since its grant.
+/// A lock that has several holders, has waiters, or has changed since it was granted.
 #[derive(Clone, Debug)]
 pub(super) struct FullLock {
-    /// The grants by session: one, or several that are all shared. Empty if the lock is free, but a
-    /// lock set at the head of the queue waits for other locks.
+    /// The grants by session: either one, or several that are all shared. Empty if the lock is free but a lock set at
+    /// the head of the queue is waiting for other locks.
     pub(super) holders: BTreeMap<SessionId, Grant>,
     pub(super) queue: Queue,
     /// What the holders have published.
@@ -79,9 +79,9 @@ pub(super) struct FullLock {
     pub(super) changed: u64,
 }
 
-/// What the queue of a lock demands of its holders. If an exclusive waiter is anywhere in the
-/// queue, all holders have to release, and are told at once. Telling an exclusive holder to
-/// downgrade first would cost another round trip.
+/// What a lock's queue demands of its holders. If there is an exclusive waiter anywhere in the queue, all holders have
+/// to release, and are told so right away. Telling an exclusive holder to downgrade first would cost another round
+/// trip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Demand {
     Nothing,
@@ -180,7 +180,7 @@ impl Lock {
         self.queue().is_some_and(|queue| queue.conflicts_with(mode))
     }
 
-    /// Changes the lock to the long form if necessary, and returns it for a change by `op`.
+    /// Converts the lock to the long form if necessary, and returns it for `op` to modify.
     pub(super) fn full(&mut self, op: u64) -> &mut FullLock {
         if let Lock::Simple(grant) = *self {
             let holders = BTreeMap::from([(grant.session, grant)]);
@@ -195,7 +195,7 @@ impl Lock {
         }
     }
 
-    /// Returns to the short form if it can express the lock.
+    /// Converts back to the short form if that can represent the lock.
     pub(super) fn compact(&mut self) {
         debug_assert!(self.is_sound(), "{self:?}");
         let Lock::Full(full) = self else { return };
@@ -203,7 +203,7 @@ impl Lock {
             return;
         }
 
-        // The short form has no field for its last change, which snapshots need. The token has to stand for it.
+        // The short form has no field for the last change, which snapshots need, so the token has to stand in for it.
         if let Some(&grant) = full.holders.values().next()
             && grant.token().0 == full.changed
         {
@@ -222,14 +222,13 @@ impl Lock {
 }
 
 impl FullLock {
-    /// A lock without holders and waiters.
+    /// A lock with no holders or waiters.
     pub(super) fn unheld(op: u64) -> FullLock {
         FullLock { holders: BTreeMap::new(), queue: Queue::default(), values: BTreeMap::new(), changed: op }
     }
 
-    /// Whether another session could hold the lock in this mode beside the current holders. The
-    /// queue does not matter here. Looking at one holder is enough, because several holders are all
-    /// shared.
+    /// Whether another session could hold the lock in this mode alongside the current holders, ignoring the queue.
+    /// Checking one holder is enough, because multiple holders are all shared.
     pub(super) fn admits(&self, mode: Mode) -> bool {
         self.holders.values().next().is_none_or(|holder| holder.mode().is_compatible_with(mode))
     }
@@ -244,9 +243,9 @@ impl FullLock {
         if self.admits(Mode::Shared) { self.queue.first_exclusive().unwrap_or(u64::MAX) } else { 0 }
     }
 
-    /// The lock sets that this lock blocked before a change and does not block now. If it did not
-    /// block a shared set before, that set waits for another lock. There may be thousands of such
-    /// sets, so they are left out. An exclusive set is free only at the head of the queue.
+    /// The lock sets that this lock blocked before a change and no longer blocks. A shared set that it did not block
+    /// before must be waiting for another lock, and is left out because there may be thousands of those. An exclusive
+    /// set is only unblocked at the head of the queue.
     pub(super) fn freed_sets(&self, before: LockBefore) -> impl Iterator<Item = u64> {
         let shared_sets = self.queue.sets(before.open_to..self.open_to());
         let exclusive_set = match self.queue.head() {

@@ -1,9 +1,9 @@
-//! Ticks that take longer than the cap of some sessions (L4).
+//! Ticks that exceed the cap of some sessions (L4).
 //!
-//! A session's times rely on the rule that one tick takes at most the cap for its own lease from them
-//! (see `time.rs`). Service time advances by up to the cap for the longest lease. Each session with a
-//! smaller cap gets the difference added to all its times. So every session sees the same time as if it
-//! were alone, and a short lease does not stretch the others when flushes are slow.
+//! A session's timers rely on one tick consuming at most the cap for its own lease (see `time.rs`). Service time
+//! advances by up to the cap for the longest lease, and each session with a smaller cap has the difference added to all
+//! its timers. Every session thus sees the same time as if it were alone, and a short lease does not stretch the others
+//! when flushes are slow.
 
 use lock_protocol::{LEASE_MAX, SessionId};
 

@@ -1,18 +1,18 @@
 //! Marks: the latest period in which a job has run (L35).
 //!
-//! A job runs under the exclusive lock of its name. An *attempt* is one call that wants to run it, and has a number
-//! within its session. A period is *done* when its run starts, or with `marks_on_success` when that run has succeeded.
+//! A job runs under the exclusive lock with its name. An *attempt* is one call that tries to run it, numbered within
+//! its session. A period is *done* when its run starts or, with `marks_on_success`, when that run has succeeded.
 //!
-//! Why no period has two starts: a mark is replaced only by a period that begins later than the
-//! marked one. Only a repetition of the same attempt succeeds twice. The marked periods of a name
-//! overlap only after a change of the schedule; see `schedule_change.rs`.
+//! Why no period starts twice: a mark is only replaced by a period that begins later than the marked one, and only a
+//! retry of the same attempt succeeds twice. A name's marked periods can only overlap after a schedule change; see
+//! `schedule_change.rs`.
 //!
-//! A sweep removes a mark after its length and [`MARK_GRACE`] of service time. Service time never
-//! runs faster than real time, so the period has ended by then on every clock that is roughly right.
-//! A late removal is harmless. The mark of a job with a schedule stays, so that the job can be overdue.
+//! A sweep removes a mark after its length plus [`MARK_GRACE`] of service time. Service time never runs faster than
+//! real time, so by then the period has ended on every clock that is roughly right, and a late removal is harmless. The
+//! mark of a scheduled job is kept, so that the job can be reported as overdue.
 //!
-//! `owner` is the client identity for whose quota a mark counts, or empty if the op names none. `quota` is the most
-//! marks that this identity may have.
+//! `owner` is the client identity whose quota a mark counts against, or empty if the op specifies none. `quota` is the
+//! maximum number of marks for that identity.
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::Entry;
@@ -34,19 +34,19 @@ use super::schedule_change::{has_other_timetable, may_replace};
 use super::versioned::Versioned;
 use super::{JobFault, Machine, Reply};
 
-/// Time for which a mark is stored beyond the length of its period.
+/// How long a mark is kept beyond the length of its period.
 const MARK_GRACE: Duration = Duration::from_secs(24 * 3600);
-/// A `kept_until_us` in the past, with which a mark stays only as long as its own period needs it.
+/// A `kept_until_us` in the past, so that a mark is only kept as long as its own period needs it.
 const NO_EXTENSION_US: u64 = 0;
 
-/// A mark. Its bytes are part of snapshots.
+/// A stored mark. Its encoding is part of the snapshot format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct StoredMark {
     /// The latest run.
     pub(super) mark: Mark,
     /// See [`SetMark::number`].
     pub(super) number: u64,
-    /// Service time from which a sweep may remove it, µs.
+    /// Service time from which a sweep may remove it, in µs.
     expires_us: u64,
     /// The op that last changed it.
     pub(super) changed: u64,
@@ -62,7 +62,7 @@ pub(super) struct Marks {
 }
 
 impl Marks {
-    /// Adds the mark of a name that has none.
+    /// Adds a mark for a name that has none.
     pub(super) fn insert(&mut self, stored: StoredMark) {
         self.by_expiry.insert((stored.expires_us, stored.mark.name.clone()));
         self.by_name.entry(stored.mark.name.clone()).or_insert(stored);
@@ -75,17 +75,17 @@ impl Marks {
         Some(stored)
     }
 
-    /// The name of a mark whose time is over.
+    /// The name of an expired mark.
     pub(super) fn first_due(&self, now_us: u64) -> Option<&LockName> {
         self.by_expiry.first().filter(|(expires_us, _)| *expires_us <= now_us).map(|(_, name)| name)
     }
 
-    /// Whether a mark waits for service time. Those of jobs with a schedule do not.
+    /// Whether any mark expires with service time. Those of scheduled jobs do not.
     pub(super) fn can_expire(&self) -> bool {
         self.first_due(u64::MAX - 1).is_some()
     }
 
-    /// The marks with this prefix behind a name.
+    /// The marks with this prefix that come after a name.
     pub(super) fn behind(&self, prefix: &str, after: Option<&LockName>) -> impl Iterator<Item = &StoredMark> {
         let start = first_name(prefix, after.map_or(Unbounded, Excluded));
         let marks = start.into_iter().flat_map(|start| self.by_name.range((start, Unbounded)));
@@ -108,7 +108,7 @@ impl Machine {
         self.marks.by_name.len()
     }
 
-    /// Number of lock entries that all marks count as.
+    /// Total cost of all marks, in lock entries.
     pub(super) fn entries_of_marks(&self) -> u64 {
         self.entries_of_a_mark() * self.mark_count() as u64
     }
@@ -131,11 +131,11 @@ impl Machine {
         Reply::Begun(Box::new(Begun { latest, marked }))
     }
 
-    /// Decides whether an attempt may run the job in its period (L35). If so, it returns `Yours`, and stores the mark
-    /// unless the attempt only checks.
+    /// Decides whether an attempt may run the job in its period (L35). If so, returns `Yours` and stores the mark,
+    /// unless the attempt is only a check.
     ///
-    /// `time_ms` is the primary's wall-clock time, which the ops of lower levels lack. An op without it never
-    /// replaces a mark that ends after the start of its period.
+    /// `time_ms` is the primary's wall-clock time, which lower-level ops do not carry. An op without it never replaces
+    /// a mark that ends after the start of its period.
     pub(super) fn on_set_mark(
         &mut self,
         run: BeginRun,
@@ -157,10 +157,11 @@ impl Machine {
             return Marked::Yours;
         }
 
-        // The operator learns of a changed schedule, whether the attempt is refused here or replaces the mark below.
+        // The operator is told about a changed schedule, whether the attempt is rejected here or replaces the mark
+        // below.
         let is_schedule_changed = stored.done().is_some_and(|done| has_other_timetable(&run, stored, done.period));
 
-        // Refuse a period that is done or lies before it.
+        // Reject the period that is done, and any earlier one.
         if let Some(done) = stored.done()
             && !may_follow(&run, done, is_schedule_changed, time_ms)
         {
@@ -170,8 +171,8 @@ impl Machine {
             }
             return taken;
         }
-        // A late copy of a failed attempt must not replace the attempt that followed it. Without `marks_on_success`,
-        // even a failed run makes its period done, so the check above refuses the copy.
+        // A late duplicate of a failed attempt must not replace the attempt that followed it. Without
+        // `marks_on_success`, even a failed run marks its period as done, so the check above rejects the duplicate.
         if run.marks_on_success && is_same_session && number < stored.number {
             return Marked::NotHeld;
         }
@@ -179,11 +180,11 @@ impl Machine {
             return Marked::Yours;
         }
 
-        // The new mark takes over the task of refusing the earlier periods, so it must stay as long as the old mark is
-        // needed. An op without `time_ms` skips this: older versions lack the rule, and all members must reach the same
+        // The new mark takes over rejecting the earlier periods, so it must be kept as long as the old one is needed.
+        // An op without `time_ms` skips this, because older versions lack the rule and all members must reach the same
         // state.
         let kept_until_us = if time_ms.is_some() { self.needed_until_us(stored) } else { NO_EXTENSION_US };
-        // The first attempt for a period has reported the change already.
+        // The first attempt for a period has already reported the change.
         let is_retry = stored.mark.period == period;
         if is_schedule_changed && !is_retry {
             self.note_fault(name, JobFault::ScheduleChanged);
@@ -192,7 +193,7 @@ impl Machine {
         Marked::Yours
     }
 
-    /// Answers the attempt of a job that has no mark. Only such an attempt needs room for another mark.
+    /// Answers an attempt for a job that has no mark yet, the only case that needs room for another mark.
     fn set_first_mark(&mut self, run: BeginRun, owner: &str, quota: Option<u64>) -> Marked {
         if let Some(limit) = self.no_room_for_mark(owner, quota) {
             return Marked::LimitReached { limit };
@@ -203,12 +204,12 @@ impl Machine {
         Marked::Yours
     }
 
-    /// Service time until which the periods of a stored mark need a mark, µs.
+    /// Service time until which a stored mark's periods need a mark, in µs.
     fn needed_until_us(&self, stored: &StoredMark) -> u64 {
         if stored.run.schedule.is_none() {
             return stored.expires_us;
         }
-        // The mark of a job with a schedule has no expiry, so its periods count as if this op had marked them.
+        // A scheduled job's mark never expires, so its periods count as if this op had marked them.
         let of_done_period_us = stored.done().map_or(0, |done| self.expiry_us(done.period));
         self.expiry_us(stored.mark.period).max(of_done_period_us)
     }
@@ -232,12 +233,12 @@ impl Machine {
         None
     }
 
-    /// Service time from which a period that is marked now needs no mark, µs.
+    /// Service time from which a period marked now no longer needs a mark, in µs.
     fn expiry_us(&self, period: Period) -> u64 {
         self.time.renewed_until(period.length() + MARK_GRACE)
     }
 
-    /// Replaces the job's mark by that of a run that begins. It stays at least until the service time `kept_until_us`.
+    /// Replaces the job's mark with that of a new run. It is kept at least until the service time `kept_until_us`.
     fn store_mark(&mut self, run: BeginRun, owner: &str, kept_until_us: u64) {
         let BeginRun { mark, schedule, marks_on_success, reports_end } = run;
         let SetMark { session, name, token, number, period, started_ms, .. } = mark;
@@ -251,7 +252,7 @@ impl Machine {
             self.count_replaced(before, period);
         }
 
-        // A job stays with its first owner, so no quota stops a job that exists.
+        // A job stays with its first owner, so a quota never stops an existing job.
         let first_owner = before.as_ref().map(|before| &*before.run.owner).filter(|first| !first.is_empty());
         // `shared` only avoids another allocation of the owner's name.
         let owner = self.sessions.owners.shared(first_owner.unwrap_or(owner));
@@ -262,7 +263,7 @@ impl Machine {
         } else {
             DonePeriod::OfThisRun
         };
-        // The mark of a job with a schedule never expires, because it shows when the job is overdue.
+        // A scheduled job's mark never expires, because it shows when the job is overdue.
         let expires_us = match schedule {
             Some(_) => u64::MAX,
             None => self.expiry_us(period).max(kept_until_us),
@@ -281,7 +282,7 @@ impl Machine {
         self.marks.insert(stored);
     }
 
-    /// Removes a job's mark if the token is that of its done period or of its latest run. Returns the matching mark.
+    /// Removes a job's mark if the token matches its done period or its latest run. Returns the matching mark.
     pub(super) fn on_delete_mark(&mut self, name: &LockName, token: FencingToken) -> Option<Mark> {
         let stored = self.marks.by_name.get(name)?;
         let mark = match stored.done() {
@@ -297,7 +298,7 @@ impl Machine {
         Some(deleted)
     }
 
-    /// Removes one page of the marks with this prefix. After a full page, the answer names where the next one begins.
+    /// Removes one page of the marks with this prefix. After a full page, the answer says where the next one begins.
     pub(super) fn on_delete_marks(&mut self, prefix: &str, after: Option<&LockName>) -> DeletedMarks {
         let names = self.marks.behind(prefix, after).take(PAGE_MAX_ENTRIES).map(|stored| stored.mark.name.clone());
         let names: Vec<LockName> = names.collect();
@@ -307,7 +308,7 @@ impl Machine {
         DeletedMarks { count: names.len() as u64, next: names.get(PAGE_MAX_ENTRIES - 1).cloned() }
     }
 
-    /// Removes marks whose time is over, in up to `steps` steps.
+    /// Removes expired marks, using up to `steps` steps.
     pub(super) fn remove_due_marks(&mut self, steps: usize) {
         for _ in 0..steps {
             let Some(name) = self.marks.first_due(self.time.0).cloned() else { return };

@@ -1,10 +1,10 @@
 //! The ops in the log, and their replies.
 //!
-//! Both consist of a format byte and one postcard value. Logs and snapshots are read by later versions, so the enums
-//! are append-only: the number of a variant is its position. Tests compare their bytes with fixed values. Bytes that
-//! are not decoded completely are refused, so a member stops at an op that this version knows only in part.
+//! Both consist of a format byte and one postcard value. A variant's number is its position, and later versions read
+//! old logs and snapshots, so the enums are append-only and tests pin their encoding. Input that does not decode
+//! completely is rejected, so a member stops at an op that its version only partly understands.
 //!
-//! The ops from [`Op::RaiseTokens`] on are stored in a second format, whose numbers begin at 0 again. The only reply in
+//! The ops from [`Op::RaiseTokens`] on are stored in a second format, whose numbering restarts at 0. The only reply in
 //! that format is [`Reply::Reservation`], which has no number.
 
 use lock_protocol::reservation::{ReservationAnswer, ReservationCall};
@@ -39,28 +39,26 @@ pub enum Op {
     },
     /// Advances service time, then renews leases. Reply: `Ticked` or `TickedForced`.
     Tick {
-        /// Real time since the clock reading of the last tick, µs. The clock is read after the last
-        /// keep-alive was taken.
+        /// Real time since the previous tick's clock reading, in µs. The clock is read after the last keep-alive was
+        /// collected.
         elapsed_us: u64,
         /// The sessions to renew, with their floors.
         keep_alives: Vec<(SessionId, RequestNumber)>,
     },
-    /// Cleans up behind dead sessions. Reply: `Swept`.
+    /// Cleans up after dead sessions. Reply: `Swept`.
     Sweep,
-    /// Ends a session. Reply: `Closed`, even if it has ended before; `Refused` if its death may
-    /// require a recovery.
+    /// Closes a session. Reply: `Closed`, even if it had already ended; `Refused` if its death may require a recovery.
     Close {
         /// Session to end.
         session: SessionId,
     },
     /// Answers a query. Reply: `Answer`.
     Read(Query),
-    /// Takes a lock from its holder. Reply: `Forced`, `Busy`, or `Refused` if a dead session
-    /// retains the lock.
+    /// Forcibly releases a lock. Reply: `Forced`, `Busy`, or `Refused` if a dead session retains the lock.
     ForceRelease(ForceRelease),
     /// Like `Open`, with options.
     OpenWith(OpenWith),
-    /// Ends a session in the given way. Reply: `Closed`, even if it has ended before.
+    /// Ends a session in the given way. Reply: `Closed`, even if it had already ended.
     End {
         /// Session to end.
         session: SessionId,
@@ -69,7 +67,7 @@ pub enum Op {
     },
     /// Reports on a recovery that is assigned to a session. Reply: `Recovery` or `SessionGone`.
     Recovery(RecoveryReport),
-    /// Frees a retained lock, whatever it waits for. Reply: `Forced`.
+    /// Frees a retained lock, regardless of what it is waiting for. Reply: `Forced`.
     ForceKept {
         /// Name of the retained lock.
         name: LockName,
@@ -80,7 +78,7 @@ pub enum Op {
     Publish(Publish),
     /// Only raises the level to [`level::PERMITS`]. Reply: `Enabled`.
     EnablePermits,
-    /// Takes a permit from its holder. Reply: `Forced` or `Busy`.
+    /// Forcibly releases a permit. Reply: `Forced` or `Busy`.
     ForcePermit(ForceRelease),
     /// Marks a period as done. Reply: `Marked`.
     SetMark(SetMark),
@@ -99,7 +97,7 @@ pub enum Op {
         open: OpenWith,
         /// Identity of the client.
         owner: String,
-        /// Most sessions of the owner.
+        /// Maximum number of sessions for the owner.
         quota: Option<u64>,
     },
     /// Like `Request`, with a quota.
@@ -110,17 +108,17 @@ pub enum Op {
         floor: RequestNumber,
         /// The command with its request number.
         request: Request,
-        /// Most lock entries of the session's owner.
+        /// Maximum number of lock entries for the session's owner.
         quota: u64,
     },
     /// Like `Publish`, with a quota.
     PublishWithin {
         /// The value and its grant.
         publish: Publish,
-        /// Most lock entries of the session's owner.
+        /// Maximum number of lock entries for the session's owner.
         quota: u64,
     },
-    /// Ends an acquire if it waits. Reply: `Outcome`, which is the grant if there is one, and otherwise
+    /// Cancels an acquire if it is still waiting. Reply: `Outcome`, which is the grant if there is one, and otherwise
     /// `Gone` or `SessionGone`.
     Withdraw {
         /// Session that repeated the acquire.
@@ -128,11 +126,11 @@ pub enum Op {
         /// The acquire.
         request: Request,
     },
-    /// Ends a session for an operator. Reply: `Evicted`.
+    /// Ends a session on behalf of an operator. Reply: `Evicted`.
     Evict {
         /// Session to end.
         session: SessionId,
-        /// Whether it ends without waiting for its lease.
+        /// Whether to end it without waiting for its lease to expire.
         now: bool,
     },
     /// Records a session's parent. Reply: `Recorded`.
@@ -143,14 +141,14 @@ pub enum Op {
         run: BeginRun,
         /// Identity of the client.
         owner: String,
-        /// Most marks of the owner.
+        /// Maximum number of marks for the owner.
         quota: Option<u64>,
     },
     /// Records the outcome of a run. Reply: `Recorded`.
     EndRun(EndRun),
-    /// Deletes the next marks with a prefix. Reply: `DeletedMarks`.
+    /// Deletes the next batch of marks with a prefix. Reply: `DeletedMarks`.
     DeleteMarks {
-        /// Common beginning of the names.
+        /// Prefix that the names must start with.
         prefix: String,
         /// Last name of the previous step.
         after: Option<LockName>,
@@ -162,14 +160,14 @@ pub enum Op {
     },
     /// Only raises the level, so the tokens keep their numbering. Reply: `Enabled`.
     EnableLevel7,
-    /// Like [`Op::BeginRun`], but after a change of the schedule, a period can run before the marked one has
-    /// ended. Reply: `Begun`.
+    /// Like [`Op::BeginRun`], but after a schedule change, a period can run before the marked one has ended. Reply:
+    /// `Begun`.
     BeginRunAt {
         /// The run and its period.
         run: BeginRun,
         /// Identity of the client.
         owner: String,
-        /// Most marks of the owner.
+        /// Maximum number of marks for the owner.
         quota: Option<u64>,
         /// The primary's wall-clock time in ms since 1970.
         time_ms: u64,
@@ -184,12 +182,12 @@ pub enum Op {
         request: Request,
         /// See [`lock_protocol::TicketSecret::digest`].
         digest: u128,
-        /// Time for the claim, ms.
+        /// Time allowed for the claim, in ms.
         within_ms: u64,
-        /// Most lock entries of the session's owner.
+        /// Maximum number of lock entries for the session's owner.
         quota: Option<u64>,
     },
-    /// Takes a parked lock. Reply: `Outcome`.
+    /// Claims a parked lock. Reply: `Outcome`.
     Claim {
         /// Session that sent the request.
         session: SessionId,
@@ -199,7 +197,7 @@ pub enum Op {
         request: Request,
         /// See [`lock_protocol::TicketSecret::digest`].
         digest: u128,
-        /// Most lock entries of the session's owner.
+        /// Maximum number of lock entries for the session's owner.
         quota: Option<u64>,
     },
     /// Raises the level to 10. Reply: `Enabled`.
@@ -207,13 +205,13 @@ pub enum Op {
         /// If set, the op also acts as [`Op::RaiseTokens`].
         floor: Option<u64>,
     },
-    /// Executes a call for reservations. Reply: `Reservation`.
+    /// Executes a reservation call. Reply: `Reservation`.
     Reservation {
-        /// The call, within its limits.
+        /// The call, whose arguments are within their limits.
         call: ReservationCall,
         /// Identity of the client.
         owner: String,
-        /// Most lock entries of the owner.
+        /// Maximum number of lock entries for the owner.
         quota: Option<u64>,
     },
 }
@@ -221,78 +219,78 @@ pub enum Op {
 /// The reply to an op.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
-    /// To `Open` and `OpenWith`.
+    /// Answers `Open` and `OpenWith`.
     Opened(Opened),
-    /// To `Open`, `OpenWith` and `ForceRelease`: a limit is reached, and the op had no effect.
+    /// Answers `Open`, `OpenWith` and `ForceRelease`: a limit was reached, and the op had no effect.
     Busy(String),
-    /// To `Request`.
+    /// Answers `Request`.
     Outcome(Outcome),
-    /// To `Tick`: all its sessions were renewed, except those in `gone`. No renewed session has a
-    /// forced grant to confirm.
+    /// Answers `Tick`: all its sessions were renewed, except those in `gone`. No renewed session has a forced grant to
+    /// confirm.
     Ticked {
-        /// Sessions that are dead or unknown, in the order of the op.
+        /// Sessions that are dead or unknown, in the order the op lists them.
         gone: Vec<SessionId>,
         /// Number of sessions that expired in this tick.
         expired: u64,
     },
-    /// To `Sweep`.
+    /// Answers `Sweep`.
     Swept {
-        /// Another sweep is needed.
+        /// Whether another sweep is needed.
         more: bool,
     },
-    /// To `Close` and `End`.
+    /// Answers `Close` and `End`.
     Closed,
-    /// To `Read`.
+    /// Answers `Read`.
     Answer(QueryAnswer),
-    /// The bytes are not an op that this version knows. They had no effect.
+    /// The bytes are not an op that this version understands, and had no effect.
     Malformed,
-    /// An op with this number was executed before. This one had no effect.
+    /// An op with this number was already executed, so this one had no effect.
     Replayed,
-    /// To `ForceRelease` and `ForceKept`: the grants that were ended; empty if no session holds the
-    /// lock with this token.
+    /// Answers `ForceRelease` and `ForceKept` with the released grants. Empty if no session holds the lock with this
+    /// token.
     Forced(Vec<ForcedGrant>),
-    /// To `Tick`: like `Ticked`, but some renewed sessions have forced grants to confirm.
+    /// Answers `Tick`: like `Ticked`, but some renewed sessions have forced grants to confirm.
     TickedForced {
         /// See `Ticked`.
         gone: Vec<SessionId>,
         /// See `Ticked`.
         expired: u64,
-        /// Renewed sessions whose answers must contain the notices about forced grants; ascending.
+        /// Renewed sessions whose responses must include the notices about forced grants, in ascending order.
         forced: Vec<SessionId>,
     },
-    /// The op had no effect. The text gives the reason to people.
+    /// The op had no effect, for the given human-readable reason.
     Refused(String),
-    /// To `Recovery`.
+    /// Answers `Recovery`.
     Recovery(RecoveryAnswer),
-    /// To `Recovery`: the reporting session is dead or unknown.
+    /// Answers `Recovery`: the reporting session is dead or unknown.
     SessionGone,
-    /// To `Publish`.
+    /// Answers `Publish`.
     Published(Published),
-    /// To `RaiseTokens`, and to the ops that raise the level.
+    /// Answers `RaiseTokens` and the ops that raise the level.
     Enabled,
-    /// To `SetMark`.
+    /// Answers `SetMark`.
     Marked(Marked),
-    /// To `DeleteMark`: the mark, if there was one with this token.
+    /// Answers `DeleteMark` with the mark, if there was one with this token.
     DeletedMark(Option<Mark>),
-    /// To `Evict`.
+    /// Answers `Evict`.
     Evicted {
         /// What became of the session.
         answer: Evicted,
-        /// The session may still wait in queues, so the op has to be repeated.
+        /// Whether the session may still be waiting in queues, so that the op has to be repeated.
         more: bool,
     },
-    /// To `SetParent` and `EndRun`: whether the state has what the op reported.
+    /// Answers `SetParent` and `EndRun`: whether the state now contains what the op reported.
     Recorded(bool),
-    /// To `BeginRun`.
+    /// Answers `BeginRun`.
     Begun(Box<Begun>),
-    /// To `DeleteMarks`.
+    /// Answers `DeleteMarks`.
     DeletedMarks(DeletedMarks),
-    /// To `Reservation`. It has no number, so it must stay behind all other variants.
+    /// Answers `Reservation`. It has no number, so it must remain the last variant.
     #[serde(skip)]
     Reservation(Result<ReservationAnswer, Refusal>),
 }
 
-/// Why bytes are not an op or reply.
+/// Why bytes cannot be decoded as an op or reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormatError {
     /// Written in another format.
@@ -301,7 +299,7 @@ pub enum FormatError {
         /// Its version byte.
         found: u8,
     },
-    /// Empty, cut short, or with additional bytes at the end.
+    /// Empty, truncated, or followed by trailing bytes.
     #[error("the bytes are cut short, damaged, or of a later version")]
     Damaged,
 }
@@ -343,7 +341,7 @@ impl Op {
         }
     }
 
-    /// The op as it is written to the log.
+    /// Encodes the op for the log.
     pub fn encode(&self) -> Vec<u8> {
         let bytes = encode(FIRST_FORMAT, self);
         let (position, fields) = split_number(&bytes[1..]).expect("an enum begins with its position");
@@ -353,7 +351,7 @@ impl Op {
         }
     }
 
-    /// Decodes an op. Allocates at most one megabyte and a small multiple of the input's size.
+    /// Decodes an op. Allocates at most one megabyte plus a small multiple of the input size.
     ///
     /// # Errors
     /// See [`FormatError`].
@@ -380,7 +378,7 @@ impl Op {
 }
 
 impl Reply {
-    /// The reply as bytes.
+    /// Encodes the reply.
     pub fn encode(&self) -> Vec<u8> {
         match self {
             Reply::Reservation(answer) => encode(SECOND_FORMAT, answer),

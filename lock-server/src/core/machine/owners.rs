@@ -1,10 +1,10 @@
-//! What each client identity uses, and its quotas (L37).
+//! Each client identity's resource usage and quotas (L37).
 //!
-//! The op that opens a session or stores a mark names its owner. The counts are derived from the
-//! sessions and marks. A quota is not part of the state: the primary reads it from its access rules and
-//! puts it into each op that can take something. So all members refuse the same ops.
+//! The op that opens a session or stores a mark specifies its owner, and the counts are derived from the sessions and
+//! marks. Quotas are not part of the state: the primary reads them from its access rules and includes them in every op
+//! that can consume something, so all members reject the same ops.
 //!
-//! Remembered outcomes do not count for a quota, because a program cannot predict them.
+//! Remembered outcomes do not count against a quota, because an application cannot predict them.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -16,10 +16,10 @@ use lock_protocol::{Amounts, Command, Outcome, SessionId};
 use super::Machine;
 use super::limits::{PERMIT_ENTRIES, entries_of_acquire};
 
-/// A client identity. Empty if the op named none.
+/// A client identity. Empty if the op did not specify one.
 pub(super) type Owner = Arc<str>;
 
-/// The use of all owners that use something. Watches are not part of the state.
+/// The usage of every owner that uses anything. Watches are not part of the state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Owners(BTreeMap<Owner, Amounts<u64>>);
 
@@ -28,7 +28,7 @@ impl Owners {
         self.0.get(owner).copied().unwrap_or_default()
     }
 
-    /// The name in an allocation that all sessions and marks of this owner share.
+    /// Returns the name in an allocation shared by all of this owner's sessions and marks.
     pub(super) fn shared(&self, owner: &str) -> Owner {
         self.0.get_key_value(owner).map_or_else(|| owner.into(), |(shared, _)| Arc::clone(shared))
     }
@@ -45,7 +45,7 @@ impl Owners {
     }
 }
 
-/// The text of a refusal. `key` names the quota as the access rules do.
+/// The message for an exceeded quota. `key` is the quota's name in the access rules.
 pub(crate) fn quota_reached(key: &str, most: u64, owner: &str) -> String {
     match owner {
         "" => format!("{QUOTA}{key} = {most} of this client is used up"),
@@ -54,14 +54,14 @@ pub(crate) fn quota_reached(key: &str, most: u64, owner: &str) -> String {
 }
 
 impl Machine {
-    /// From here on, marks have a budget of their own, and each session has its own cap on a tick.
+    /// From here on, marks have their own budget, and each session has its own tick cap.
     pub(super) fn enable_teams(&mut self) {
         self.enable_permits();
         self.sessions.entries.subtract(self.entries_of_marks());
         self.has_teams_enabled = true;
     }
 
-    /// Name, use and limit of each table of the state.
+    /// The name, usage and limit of each table in the state.
     pub fn resources(&self) -> [(&'static str, u64, u64); 3] {
         [
             ("sessions", self.session_count() as u64, self.limits.sessions),
@@ -70,7 +70,7 @@ impl Machine {
         ]
     }
 
-    /// The identities behind this one that use something, by name. Their watches are 0.
+    /// The identities after this one that use anything, sorted by name. Their watch counts are 0.
     pub fn usage(&self, after: Option<&str>) -> impl Iterator<Item = (&str, Amounts<u64>)> {
         let owners = self.sessions.owners.0.range::<str, _>((after.map_or(Unbounded, Excluded), Unbounded));
         owners.map(|(owner, used)| (&**owner, *used))
@@ -80,7 +80,7 @@ impl Machine {
         self.sessions.owners.of(owner).lock_entries
     }
 
-    /// The refusal of more lock entries for a session. `None` if its owner has room for them.
+    /// The refusal for a session that needs more lock entries, or `None` if its owner has room for them.
     pub(super) fn beyond_quota(&self, session: SessionId, more: u64, most: Option<u64>) -> Option<String> {
         let most = most?;
         let entry = self.sessions.get(session)?;
@@ -90,10 +90,10 @@ impl Machine {
         (more > 0 && used + more > most).then(|| quota_reached("lock-entries", most, &entry.owner))
     }
 
-    /// The refusal of an acquire that does not fit into a quota of `most` lock entries.
+    /// The refusal for an acquire that does not fit in a quota of `most` lock entries.
     pub(super) fn refusal_by_quota(&self, session: SessionId, command: &Command, most: u64) -> Option<Outcome> {
         let more = match command {
-            // The session gets `AlreadyHeld`, which takes nothing.
+            // The session gets `AlreadyHeld`, which uses no entries.
             Command::Acquire { name, .. } if self.sessions.get(session)?.held.contains(name) => 0,
             Command::Acquire { name, mode } => entries_of_acquire(self.table.must_queue(name, *mode)),
             Command::AcquireAll { set } => {
@@ -107,8 +107,8 @@ impl Machine {
         self.beyond_quota(session, more, Some(most)).map(|limit| Outcome::LimitReached { limit })
     }
 
-    /// Counts the lock entries and marks of a restored state, for the cluster and for each owner. Snapshots do not
-    /// store these counts. It also builds the indexes of parked locks and reservations.
+    /// Counts the lock entries and marks of a restored state, for the cluster and for each owner, since snapshots do
+    /// not store these counts. Also builds the indexes of parked locks and reservations.
     pub(super) fn count_use(&mut self) {
         // This sets the cluster's count from the held locks, the waits and the outcomes. The other steps add to it.
         self.sessions.count_entries(self.entries_of_marks());
@@ -129,13 +129,13 @@ impl Machine {
         }
     }
 
-    /// Indexes the parked locks of a restored state, and the sessions that have a part in a reservation. That also
-    /// counts their lock entries.
+    /// Indexes a restored state's parked locks and the sessions involved in a reservation, which also counts their lock
+    /// entries.
     fn index_parked_and_reserved(&mut self) {
         let mut parked = Vec::new();
         let mut with_part = Vec::new();
         for (id, session) in self.sessions.iter() {
-            // A session that waits for the claim of a ticket holds only the parked lock.
+            // A session that is waiting for its ticket to be claimed holds only the parked lock.
             if session.has_ticket()
                 && let Some(name) = session.held.first()
             {

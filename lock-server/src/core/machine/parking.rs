@@ -1,22 +1,22 @@
-//! Locks that wait for the process with their ticket (L40).
+//! Parked locks, which wait for the process that has their ticket (L40).
 //!
-//! A transfer opens a **parking session** and gives the lock to it. That session has the hash of the
-//! ticket's secret in the place of a nonce, and the time for the claim as its lease. So it expires,
-//! survives a restart and appears in listings like any other session.
+//! A transfer opens a **parking session** and gives it the lock. That session uses the hash of the ticket's secret as
+//! its nonce, and the time allowed for the claim as its lease, so it expires, survives a restart and appears in
+//! listings like any other session.
 //!
-//! A reservation is a parking session, too, but has invariants of its own (`reservations/mod.rs`).
+//! A reservation is also a parking session, but has its own invariants (`reservations/mod.rs`).
 //!
-//! *Lock entries* are the unit in which quotas and the cluster limit memory. A held lock counts as one. A session's
-//! `owner` is the client identity for whose quota its entries count.
+//! Lock entries are the unit in which quotas and the cluster limit memory, and a held lock counts as one. A session's
+//! `owner` is the client identity whose quota its entries count against.
 //!
 //! # Invariants
 //!
-//! - A live parking session holds one exclusive lock and waits for nothing. No client can attach it, renew
-//!   it, close it or send requests for it. So nothing moves its deadline, and an operator need not wait for it.
-//! - A transfer or claim replaces the holder within one op, so no waiter gets in.
-//! - The claim ends the parking session, so a ticket works once.
-//! - A parking session counts as lock entries and not as a session. Otherwise a backlog of jobs could keep
-//!   out the workers that would claim its locks.
+//! - A live parking session holds one exclusive lock and waits for nothing. No client can attach, renew or close it, or
+//!   send requests for it, so its deadline never moves and an operator does not have to wait for it.
+//! - A transfer or claim replaces the holder within one op, so no waiter can slip in.
+//! - The claim ends the parking session, so a ticket only works once.
+//! - A parking session counts as lock entries rather than as a session. Otherwise a backlog of jobs could lock out the
+//!   workers that would claim its locks.
 
 use std::collections::btree_map::Entry;
 use std::time::Duration;
@@ -34,7 +34,7 @@ use super::sessions::{Ending, Session, Sessions};
 use super::table::pass_on;
 use super::time::{ServiceTime, tick_cap_us};
 
-/// Precedes the sender's name in the name of a parking session, as in "parked for 10m by shop".
+/// Precedes the sender's name in a parking session's name, as in "parked for 10m by shop".
 const BY: &str = " by ";
 const ONLY_EXCLUSIVE: &str = "only a single exclusive lock can be transferred or claimed";
 const NO_GROUPS: &str = "a client of a recovery group cannot transfer or claim a lock";
@@ -50,7 +50,7 @@ impl Sessions {
         self.charge(session, PARKING_ENTRIES);
     }
 
-    /// The opposite of [`Sessions::add_parked`].
+    /// Undoes [`Sessions::add_parked`].
     pub(super) fn remove_parked(&mut self, session: SessionId, name: &LockName) {
         self.parked.remove(name);
         self.refund(session, PARKING_ENTRIES);
@@ -58,8 +58,8 @@ impl Sessions {
 }
 
 impl Machine {
-    /// Executes a release that parks the lock for `within_ms`, instead of passing it to the queue. `digest` is the hash
-    /// of the ticket's secret, and `quota` the most lock entries of the sender's identity.
+    /// Executes a release that parks the lock for `within_ms` instead of passing it to the queue. `digest` is the hash
+    /// of the ticket's secret, and `quota` is the lock entry limit for the sender's identity.
     pub(super) fn transfer(
         &mut self,
         session: SessionId,
@@ -70,8 +70,8 @@ impl Machine {
     ) -> Outcome {
         let Command::Release { ref name, token, requeue } = request.command else { return denied(ONLY_EXCLUSIVE) };
         if self.forced(session, name).is_some() {
-            // An operator has taken the lock, so it cannot be parked. The request shows that the sender has stopped
-            // using the lock, so it confirms the forced release (L23).
+            // An operator has forcibly released the lock, so it cannot be parked. The request shows that the sender has
+            // stopped using the lock, so it counts as confirming the forced release (L23).
             self.release(session, name, token, request.number, None);
             return Outcome::NotHeld;
         }
@@ -81,7 +81,7 @@ impl Machine {
             return refusal;
         }
 
-        // The parking session shows the sender in listings, and counts for the sender's quota.
+        // The parking session shows the sender in listings, and counts against the sender's quota.
         let client = format!("parked for {}{BY}{}", duration_text(within_ms), sender.identity.client);
         let identity = ClientIdentity { client, ..sender.identity.clone() };
         let open = Open { nonce: digest, lease_ms: within_ms, identity };
@@ -99,7 +99,7 @@ impl Machine {
         self.requeue(session, name, request.number, requeue)
     }
 
-    /// The outcome that refuses the transfer of this grant. `None` if the lock can be parked.
+    /// The outcome with which the transfer of this grant is rejected, or `None` if the lock can be parked.
     fn refusal_of_transfer(
         &self,
         sender: &Session,
@@ -137,26 +137,28 @@ impl Machine {
         let Command::Acquire { name, mode: Mode::Exclusive } = &request.command else { return denied(ONLY_EXCLUSIVE) };
         let Some(claimer) = self.sessions.live(session) else { return Outcome::NotHeld };
         let Some((parking, holder)) = self.holder_for_claim(name, digest) else { return Outcome::NotHeld };
-        // A recovery group can keep a dead holder's exclusive locks until its work is recovered. A parked lock lacks
-        // that protection. No client of a group may transfer or claim, even one that requires no recovery itself.
+        // A recovery group can retain a dead holder's exclusive locks until its work is recovered, but a parked lock
+        // lacks that protection. No client in a group may therefore transfer or claim, even one that does not require
+        // recovery itself.
         if claimer.group().is_some() {
             return denied(NO_GROUPS);
         }
-        // The claimer must first confirm that an operator has taken its earlier grant of this lock (L23).
+        // The claimer must first confirm the forced release of its earlier grant of this lock (L23).
         if let Some(forced) = self.forced(session, name) {
             return Outcome::AlreadyHeld { token: forced.token, mode: forced.mode };
         }
 
         if claimer.waiting.contains_key(name) {
-            // A session cannot both hold a lock and wait for it. The grant replaces the wait, so it needs no room.
+            // A session cannot both hold a lock and wait for it. The grant replaces the wait, so it needs no extra
+            // room.
             let (table, mut context) = self.table_and_context();
             table.leave(&mut context, session, name);
         } else {
             if (claimer.held.len() + claimer.waiting.len()) as u64 >= self.limits.locks_per_session {
                 return limit_reached("locks of a session", self.limits.locks_per_session);
             }
-            // The grant takes one lock entry, and the end of the parking session frees more. So the quota needs no
-            // check if both sessions belong to one identity. Sessions with an empty owner share no quota.
+            // The grant takes one lock entry and ending the parking session frees more, so the quota needs no check if
+            // both sessions belong to the same identity. Sessions with an empty owner do not share a quota.
             let is_same_identity = claimer.owner == holder.owner && !claimer.owner.is_empty();
             if !is_same_identity && let Some(limit) = self.beyond_quota(session, 1, quota) {
                 return Outcome::LimitReached { limit };
@@ -164,7 +166,7 @@ impl Machine {
         }
 
         let granted = self.replace_holder(name, parking, session, request.number);
-        // Ending the parking session uses the ticket up.
+        // Ending the parking session spends the ticket.
         self.end_now(parking, Ending::Closed);
         granted
     }
@@ -176,7 +178,7 @@ impl Machine {
         if may_claim { Some((grant.session, holder)) } else { None }
     }
 
-    /// Ends an exclusive grant and begins one with a new token. The session `to` must not be in the queue.
+    /// Replaces an exclusive grant with one that has a new token. The session `to` must not be in the queue.
     fn replace_holder(&mut self, name: &LockName, from: SessionId, to: SessionId, acquire: RequestNumber) -> Outcome {
         let (table, mut context) = self.table_and_context();
         let Entry::Occupied(mut entry) = table.locks.entry(name.clone()) else { panic!("'{name}' has no holder") };
@@ -193,7 +195,7 @@ impl Machine {
         context.add_holder(to, shared_name, Mode::Exclusive);
         context.statistics.granted_at_once += 1;
 
-        // No waiter can get the lock here, but the index of revokes has to follow the new holder.
+        // No waiter can get the lock here, but the revoke index has to track the new holder.
         context.own = Some((to, acquire));
         pass_on(lock, name, &mut context, before, vec![grant]);
         let others_waiting = !lock.queue.is_empty();
@@ -213,12 +215,12 @@ impl Machine {
         let (grant, parking) = self.exclusive_holder(name).filter(|(_, holder)| holder.has_ticket())?;
         let client = parking.identity.client.split_once(BY)?.1.to_owned();
         let sender = ClientIdentity { client, ..parking.identity.clone() };
-        // The deadline includes one tick cap, which the sender has not asked for.
+        // The deadline includes one tick cap, which the sender did not ask for.
         let left_ms = ServiceTime(parking.deadline_us.saturating_sub(tick_cap_us(parking.lease))).ms_since(self.time.0);
         Some(ParkedLock::new(name.clone(), grant.token(), sender, self.time.ms_since(grant.since_us), left_ms))
     }
 
-    /// Longest service time for which the first waiter of a parked lock has waited. It includes the time before the
+    /// The longest that the first waiter of any parked lock has waited, in service time. This includes time before the
     /// transfer, because a chain of transfers lets no waiter in.
     pub(crate) fn oldest_parked_wait(&self) -> Duration {
         let wanted =
@@ -233,7 +235,7 @@ impl Machine {
         self.sessions.leases.shortest_of_clients()
     }
 
-    /// Number of parked locks, including expired ones that are not swept yet.
+    /// Number of parked locks, including expired ones that have not been swept yet.
     pub(crate) fn parked_count(&self) -> usize {
         self.sessions.parked.len()
     }
@@ -243,7 +245,7 @@ fn denied(reason: &str) -> Outcome {
     Outcome::Denied { reason: reason.into() }
 }
 
-/// The text is part of the state, so it must not depend on the version of a library.
+/// The text is part of the state, so it must not depend on a library's version.
 fn duration_text(ms: u64) -> String {
     if ms.is_multiple_of(60_000) {
         format!("{}m", ms / 60_000)

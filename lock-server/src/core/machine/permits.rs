@@ -1,9 +1,9 @@
-//! The ops that acquire and end permits (L33).
+//! The ops that acquire and release permits (L33).
 //!
-//! A permit ends when its session releases it, with its session, or by force. Like a shared lock,
-//! it is never retained. A forced permit follows the rule of `force.rs` (L23): it counts until its
-//! holder confirms or the holder's lease would have ended, and each answer to a keep-alive reports
-//! it until the holder confirms.
+//! A permit ends when its session releases it, when its session ends, or when it is forcibly released. Like a shared
+//! lock, it is never retained. A forced permit follows the rule in `force.rs` (L23): it counts until its holder
+//! confirms or the holder's lease would have expired, and every keep-alive response reports it until the holder
+//! confirms.
 
 use std::time::Duration;
 
@@ -24,23 +24,23 @@ use super::sessions::Ending;
 use super::statistics::Durations;
 use super::time::ServiceTime;
 
-/// Most unconfirmed forced permits of a session.
+/// Maximum number of unconfirmed forced permits per session.
 pub(super) const FORCED_PERMITS_MAX: usize = 128;
 const _: () = assert!(RECOVERIES_MAX + FORCED_MAX + FORCED_PERMITS_MAX < NOTICES_MAX, "one answer reports all");
 
-/// What the ops for permits and marks did. Not part of the state; see `statistics.rs`.
+/// Statistics for the permit and mark ops. Not part of the replicated state; see `statistics.rs`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PermitStatistics {
     pub(crate) granted_at_once: u64,
-    /// Time that permits waited before they were granted.
+    /// How long permits waited before being granted.
     pub(crate) waits: Durations,
-    /// Permits that ended because their session died without a close, or by force.
+    /// Permits that were forcibly released, or whose session died without closing.
     pub(crate) lost: u64,
     /// Marks that were stored.
     pub(crate) marked: u64,
-    /// Runs that failed or were lost. A loss without a report counts when the next run begins.
+    /// Runs that failed or were lost. An unreported loss is counted when the next run begins.
     pub(crate) failed_runs: u64,
-    /// Runs that followed at least one scheduled start without a run.
+    /// Runs that followed at least one missed scheduled start.
     pub(crate) missed_starts: u64,
     /// Parked locks that reached their deadline.
     pub(crate) unclaimed_tickets: u64,
@@ -48,7 +48,7 @@ pub(crate) struct PermitStatistics {
 
 impl Machine {
     pub(super) fn enable_permits(&mut self) {
-        // A version that knows permits also knows values.
+        // A version that supports permits also supports values.
         self.has_permits_enabled = true;
         self.has_published = true;
     }
@@ -58,7 +58,7 @@ impl Machine {
         (self.semaphores.by_name.len(), self.semaphores.counts)
     }
 
-    /// Service time for which the oldest waiting permit has waited.
+    /// How long the oldest waiting permit has waited, in service time.
     pub(crate) fn oldest_permit_wait(&self) -> Duration {
         let oldest = self.semaphores.waiting.first().and_then(|token| self.semaphores.permits.get(token));
         Duration::from_millis(oldest.map_or(0, |permit| self.time.ms_since(permit.since_us)))
@@ -68,8 +68,8 @@ impl Machine {
         &self.permit_statistics
     }
 
-    /// Grants a permit if it fits and no other request waits. Otherwise it queues the request, or refuses it if `wait`
-    /// is false.
+    /// Grants a permit if it fits and no other request is waiting. Otherwise queues the request, or rejects it if
+    /// `wait` is false.
     pub(super) fn acquire_permit(
         &mut self,
         session: SessionId,
@@ -105,7 +105,7 @@ impl Machine {
         slot.map_or(Outcome::Queued, |slot| Outcome::PermitGranted { token, slot })
     }
 
-    /// The current outcome of an acquire whose permit waits or is held.
+    /// The current outcome of an acquire whose permit is waiting or held.
     pub(super) fn permit_outcome(&self, session: SessionId, acquire: RequestNumber) -> Option<Outcome> {
         let (token, permit) = self.semaphores.find(session, acquire)?;
         match permit.state {
@@ -115,14 +115,14 @@ impl Machine {
         }
     }
 
-    /// Ends a permit on the request of its session, which also confirms a forced release.
+    /// Releases a permit at its session's request, which also confirms a forced release.
     pub(super) fn release_permit(&mut self, session: SessionId, name: &LockName, acquire: RequestNumber) {
         if let Some((token, _)) = self.semaphores.find(session, acquire).filter(|(_, permit)| permit.name == *name) {
             self.end_permit(token, false);
         }
     }
 
-    /// Gives a held permit to another session, with its token and slot.
+    /// Moves a held permit to another session, keeping its token and slot.
     pub(super) fn move_permit(&mut self, token: FencingToken, session: SessionId) {
         let Some(permit) = self.semaphores.remove(token) else { return };
         self.sessions.refund(permit.session, PERMIT_ENTRIES);
@@ -133,12 +133,12 @@ impl Machine {
         self.semaphores.insert(token, permit);
     }
 
-    /// The permit of a dead session that the sweep ends next.
+    /// The dead session's permit that the sweep removes next.
     pub(super) fn next_swept_permit(&self, session: SessionId) -> Option<FencingToken> {
         self.semaphores.of_session(session)?.by_acquire.values().next().copied()
     }
 
-    /// Ends a permit of a dead session.
+    /// Removes a dead session's permit.
     pub(super) fn sweep_permit(&mut self, session: SessionId, token: FencingToken) {
         let is_closed = self.sessions.get(session).is_some_and(|entry| entry.ending == Some(Ending::Closed));
         self.end_permit(token, !is_closed);
@@ -159,8 +159,8 @@ impl Machine {
         self.grant_permits(&permit.name);
     }
 
-    /// Grants the first waiters as long as they fit. A waiter whose session is not eligible stays in the
-    /// way until a sweep or its eviction removes it.
+    /// Grants permits from the head of the queue for as long as they fit. A waiter whose session is not eligible blocks
+    /// the queue until a sweep or its eviction removes it.
     fn grant_permits(&mut self, name: &LockName) {
         while let Some((token, session, slot)) = self.semaphores.next_fitting(name)
             && self.sessions.is_eligible(session)
@@ -183,8 +183,8 @@ impl Machine {
         }
     }
 
-    /// Takes a held permit by force. The reply names its session, with the time for which the permit still counts
-    /// against the limit. It is empty if no live session holds the permit. With `now`, the operator skips the wait.
+    /// Forcibly releases a held permit. The reply contains its session, and how long the permit will still count
+    /// against the limit, or is empty if no live session holds the permit. With `now`, the operator skips the wait.
     pub(super) fn on_force_permit(&mut self, force: &ForceRelease) -> Reply {
         let token = force.token;
         let Some((permit, slot, lease)) = self.held_permit(&force.name, token) else {
@@ -192,15 +192,15 @@ impl Machine {
         };
         let Permit { session, acquire, state, changed: granted_op, .. } = *permit;
 
-        // A *reservation* is a session without a client, so it cannot confirm. It ends when the time guaranteed to its
-        // holder is over (L42). For any other session, this call does nothing and returns `None`.
+        // A reservation is a session without a client, so it cannot confirm, and ends when its guaranteed validity runs
+        // out (L42). For any other session, this call does nothing and returns `None`.
         let reply_for_reservation = self.force_reservation(session, force.now);
         if let Some(reply) = reply_for_reservation {
             return reply;
         }
 
-        // The holder can rely on the permit for one more lease. `opened_until` returns the end of a lease that begins
-        // with this op. A repeated call does not start that wait again.
+        // The holder can rely on the permit for one more lease. `opened_until` returns the expiry of a lease that
+        // begins with this op. A repeated call does not restart that wait.
         let until_us = match state {
             PermitState::Blocked { until_us, .. } => until_us,
             _ => self.time.opened_until(lease),
@@ -225,8 +225,8 @@ impl Machine {
         Reply::Forced(vec![ForcedGrant { session, withheld_ms }])
     }
 
-    /// A held or blocked permit of this semaphore, with its slot and the lease of its session. Permits of dead sessions
-    /// do not count, because a sweep frees them.
+    /// A held or blocked permit of this semaphore, with its slot and its session's lease. Dead sessions' permits do not
+    /// count, because a sweep frees them.
     fn held_permit(&self, name: &LockName, token: FencingToken) -> Option<(&Permit, u32, Duration)> {
         let permit = self.semaphores.permits.get(&token)?;
         if permit.name != *name {
@@ -237,7 +237,7 @@ impl Machine {
         Some((permit, slot, holder.lease))
     }
 
-    /// Frees blocked permits that are due, in up to `steps` steps. Returns how many steps are left.
+    /// Frees blocked permits that are due, using up to `steps` steps. Returns how many steps are left.
     pub(super) fn free_due_permits(&mut self, mut steps: usize) -> usize {
         while steps > 0
             && let Some(token) = self.semaphores.first_due(self.time.0)
@@ -262,8 +262,7 @@ impl Machine {
         Some(before)
     }
 
-    /// The notices about forced permits of a live session. Every answer to a keep-alive must contain
-    /// all of them.
+    /// The notices for a live session's forced permits. Every keep-alive response must contain all of them.
     pub(super) fn forced_permit_notices(&self, session: SessionId) -> impl Iterator<Item = Notice> {
         let owned = self.semaphores.of_session(session).filter(|_| self.lives(session));
         let forced = owned.into_iter().flat_map(|owned| &owned.forced);
@@ -281,7 +280,7 @@ impl Machine {
         PermitEntry { name, token, session, client, host, pid, size, slot, since_ms, blocked_ms }
     }
 
-    /// Longest time for which a forced permit still counts, in ms of service time.
+    /// Maximum time for which a forced permit still counts, in ms of service time.
     pub(super) fn blocked_ms(&self, permit: &Permit) -> Option<u64> {
         let PermitState::Blocked { until_us, .. } = permit.state else { return None };
         Some(ServiceTime(until_us).ms_since(self.time.0))

@@ -1,7 +1,7 @@
-//! Queries by people and tools: a page of locks, or one lock.
+//! Queries from operators and tools, for a page of locks or a single lock.
 //!
-//! Answers are smaller than a frame. A page ends early if it grows large, and a lock shows at
-//! most [`PAGE_MAX_ENTRIES`] holders and waiters.
+//! An answer always fits in a frame: a page ends early if it grows large, and a lock shows at most [`PAGE_MAX_ENTRIES`]
+//! holders and waiters.
 
 use std::ops::Bound;
 
@@ -13,12 +13,12 @@ use lock_protocol::{
 use super::Machine;
 use super::lock::Lock;
 
-/// A page ends with the entry that reaches this size. Small, because answers that a client does not
-/// read stay in memory. One entry has at most `2 * PAGE_MAX_ENTRIES` holders and waiters of about
-/// 600 bytes, and a value of 1 KiB for each holder. So an answer has at most 2.4 MB.
+/// A page ends with the entry that reaches this size. It is small because answers that a client does not read stay in
+/// memory. One entry has at most `2 * PAGE_MAX_ENTRIES` holders and waiters of about 600 bytes each, plus a 1 KiB value
+/// per holder, so an answer is at most 2.4 MB.
 const PAGE_BYTES: usize = 32 << 10;
-/// Like `PAGE_BYTES`, for a page of a watch. It is larger, because a client may watch a million
-/// locks and gets no changes until it has read all of them.
+/// Like `PAGE_BYTES`, for a watch's pages. It is larger because a client may watch a million locks, and receives no
+/// changes until it has read them all.
 const WATCHED_PAGE_BYTES: usize = 128 << 10;
 
 impl Machine {
@@ -120,8 +120,8 @@ impl Machine {
     }
 }
 
-/// Where the names with this prefix begin, but not before `from`. `None` if no name can begin with
-/// the prefix, because it is too long or has control characters.
+/// The lower bound for names with this prefix, but no lower than `from`. `None` if no name can start with the prefix,
+/// because it is too long or contains control characters.
 pub(super) fn first_name(prefix: &str, from: Bound<&LockName>) -> Option<Bound<LockName>> {
     match from {
         Bound::Included(name) | Bound::Excluded(name) if name.as_str() >= prefix => Some(from.cloned()),

@@ -1,8 +1,7 @@
 //! The queue of one lock, served in order of arrival.
 //!
-//! A waiter's place is the number of the op that joined the queue. An op joins a queue at most
-//! once, so places are unique and in order of arrival. Leaving takes O(log n), so the expiry of
-//! many waiters is cheap.
+//! A waiter's place is the number of the op that added it to the queue. An op joins a queue at most once, so places are
+//! unique and in order of arrival. Leaving takes O(log n), so expiring many waiters is cheap.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range};
@@ -11,29 +10,29 @@ use lock_protocol::{Mode, RequestNumber, SessionId};
 
 use super::steps::step;
 
-/// An acquire that waits.
+/// A queued acquire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Waiter {
     pub(super) session: SessionId,
-    /// Number of the acquire, or of the release with the requeue.
+    /// Request number of the acquire, or of the release that carried the requeue.
     pub(super) acquire: RequestNumber,
     pub(super) mode: Mode,
-    /// Service time at which the session joined the queue, µs.
+    /// Service time at which the session joined the queue, in µs.
     pub(super) since_us: u64,
     /// Whether it belongs to a lock set. A set waits in the queues of all its locks, at the same
     /// place, and is granted all of them at once.
     pub(super) is_set: bool,
 }
 
-/// The queue.
+/// A lock's wait queue.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Queue {
     waiters: BTreeMap<u64, Waiter>,
-    /// Places of exclusive waiters. Only exclusive waiters block shared ones. With this index, a
-    /// search does not have to pass thousands of shared waiters.
+    /// Places of exclusive waiters, the only ones that block shared waiters. This index saves a search from scanning
+    /// past thousands of shared waiters.
     exclusive: BTreeSet<u64>,
-    /// Places of waiters that want only this lock. With this index, a search does not have to pass
-    /// thousands of lock sets that do not block them.
+    /// Places of waiters that want only this lock. This index saves a search from scanning past thousands of lock sets
+    /// that do not block them.
     singles: BTreeSet<u64>,
 }
 
@@ -110,12 +109,12 @@ impl Queue {
         waiters.filter(|(_, waiter)| waiter.is_set).map(|(&place, _)| place)
     }
 
-    /// From head to end.
+    /// Iterates from head to tail.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &Waiter)> {
         self.from(Bound::Unbounded)
     }
 
-    /// From this place to the end.
+    /// Iterates from this place to the tail.
     pub(super) fn from(&self, start: Bound<u64>) -> impl Iterator<Item = (u64, &Waiter)> {
         self.waiters.range((start, Bound::Unbounded)).inspect(|_| step()).map(|(&place, waiter)| (place, waiter))
     }

@@ -1,22 +1,20 @@
-//! Recovery of a dead session by a live session of its group.
+//! Recovery of a dead session by a live session in its group.
 //!
-//! Why it is right (L25): the exclusive locks of the dead session stay held (see `retained.rs`)
-//! until an op reports the recovery as done, in the name of the session to which it is assigned and
-//! with the token of the assignment. An assignment is part of the state. The op that causes it also
-//! makes it, so all members make the same one. Its token is the number of that op, so later
-//! assignments of the same dead session have greater tokens. Reports with an earlier token are
-//! refused. So at any op, at most one session has the right to recover.
+//! Why this is safe (L25): the dead session's exclusive locks stay held (see `retained.rs`) until an op reports the
+//! recovery as done, on behalf of the assigned session and with the assignment's token. An assignment is part of the
+//! state, and is made by the op that causes it, so all members make the same one. Its token is that op's number, so
+//! later assignments for the same dead session have higher tokens, and reports with an earlier token are rejected. At
+//! any op, therefore, at most one session is entitled to recover.
 //!
-//! **Which session.** The eligible session of the group with the lowest id that was not tried in this
-//! round. Sessions are tried in ascending order, and a new session has the highest id. So the
-//! machine has to remember only the last session that it tried. If a round ends because the last
-//! session died or was silent, the next round begins at once. If the last session declined, the
-//! next round begins after [`RECOVERY_TIMEOUT`], so that a group that cannot recover is not asked
-//! all the time. Without a live session the recovery waits for the next session that joins the
-//! group. A recovery ends early if an operator frees the last lock.
+//! **Which session.** The group's eligible session with the lowest id that has not been tried in this round. Sessions
+//! are tried in ascending order and a new session has the highest id, so the machine only has to remember the last one
+//! it tried. If a round ends because the last session died or was silent, the next round begins immediately. If the
+//! last session declined, the next round begins after [`RECOVERY_TIMEOUT`], so that a group that cannot recover is not
+//! asked constantly. If there is no live session, the recovery waits for the next one to join the group. A recovery
+//! ends early if an operator frees the last lock.
 //!
-//! **When.** Each op ends with [`Machine::assign`], so no recovery waits for its assignment between
-//! two ops. The state has to contain only which session has the assignment, and until when.
+//! **When.** Every op ends with [`Machine::assign`], so no assignment is ever pending between two ops. The state only
+//! has to record which session is assigned, and until when.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -34,20 +32,20 @@ use super::sessions::{Session, Sessions};
 use super::sweep::SWEEP_MAX_STEPS;
 use super::time::ServiceTime;
 
-/// A recovery that is not done. Its bytes are part of snapshots.
+/// An unfinished recovery. Its encoding is part of the snapshot format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Recovery {
-    /// The sessions of the group up to this one were tried in this round.
+    /// The group's sessions up to this one have been tried in this round.
     pub(super) tried: SessionId,
     pub(super) turn: Turn,
 }
 
-/// Which session has to recover.
+/// Which session must perform the recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Turn {
-    /// No session. If live sessions have declined, the next round begins at this service time, µs.
+    /// No session. If live sessions have declined, the next round begins at this service time, in µs.
     Vacant { again_us: Option<u64> },
-    /// This session. It loses the recovery at this service time, µs, unless it reports progress.
+    /// This session. Unless it reports progress, it loses the recovery at this service time, in µs.
     Assigned { to: SessionId, token: RecoveryToken, until_us: u64 },
 }
 
@@ -56,7 +54,7 @@ impl Recovery {
         Recovery { tried: SessionId(0), turn: Turn::Vacant { again_us: None } }
     }
 
-    /// Service time at which the recovery is due to be assigned again, µs.
+    /// Service time at which the recovery is due to be reassigned, in µs.
     fn due_us(&self) -> Option<u64> {
         match self.turn {
             Turn::Vacant { again_us } => again_us,
@@ -68,7 +66,7 @@ impl Recovery {
 /// Why a recovery has to be assigned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {
-    /// The recovery is new, the assigned session died or was silent, or the next round begins.
+    /// The recovery is new, the assigned session died or was silent, or the next round is beginning.
     Vacated,
     /// The assigned session has declined.
     Declined,
@@ -82,7 +80,7 @@ pub(super) struct Recoveries {
     groups: BTreeMap<GroupName, Group>,
     /// The dead sessions that each live session has to recover. No set is empty.
     tasks: BTreeMap<SessionId, BTreeSet<SessionId>>,
-    /// Service times at which recoveries are assigned again, µs.
+    /// Service times at which recoveries are reassigned, in µs.
     due: BTreeSet<(u64, SessionId)>,
     /// Recoveries that have to be assigned before the op ends.
     pending: BTreeMap<SessionId, Cause>,
@@ -96,15 +94,14 @@ struct Group {
 }
 
 impl Recoveries {
-    /// A live session has joined the group.
+    /// Called when a live session joins the group.
     pub(super) fn joined(&mut self, group: &GroupName, id: SessionId) {
         let group = self.groups.entry(group.clone()).or_default();
         group.live.insert(id);
         self.pending.extend(group.vacant.iter().map(|&dead| (dead, Cause::Joined)));
     }
 
-    /// A session of the group has died. The recoveries that were assigned to it go to other
-    /// sessions.
+    /// Called when a session in the group dies. The recoveries that were assigned to it go to other sessions.
     pub(super) fn left(&mut self, group: &GroupName, id: SessionId) {
         if let Some(group) = self.groups.get_mut(group) {
             group.live.remove(&id);
@@ -114,7 +111,7 @@ impl Recoveries {
         self.pending.extend(tasks.map(|&dead| (dead, Cause::Vacated)));
     }
 
-    /// A session has died and must be recovered.
+    /// Called when a session dies and must be recovered.
     pub(super) fn died(&mut self, dead: SessionId) {
         self.pending.insert(dead, Cause::Vacated);
     }
@@ -157,19 +154,18 @@ impl Recoveries {
         }
     }
 
-    /// Drops the pending assignments after a snapshot was read. Its recoveries are assigned
-    /// already.
+    /// Drops the pending assignments after reading a snapshot, whose recoveries are already assigned.
     pub(super) fn clear_pending(&mut self) {
         self.pending.clear();
     }
 
-    /// Whether the recovery waits for a live session although the group has one.
+    /// Whether the recovery is waiting for a live session even though the group has one.
     pub(super) fn is_overlooked(&self, group: &GroupName, recovery: &Recovery) -> bool {
         let is_vacant = matches!(recovery.turn, Turn::Vacant { again_us: None });
         is_vacant && self.groups.get(group).is_some_and(|group| !group.live.is_empty())
     }
 
-    /// Whether dead sessions of the group wait, and it has no live session.
+    /// Whether the group has dead sessions waiting for recovery, but no live session.
     pub(super) fn awaits(&self, group: &GroupName) -> bool {
         self.groups.get(group).is_some_and(|group| group.live.is_empty() && !group.vacant.is_empty())
     }
@@ -192,8 +188,8 @@ impl Session {
 }
 
 impl Sessions {
-    /// The session that is tried next. `None` if there is no eligible session, or if all have been
-    /// tried and the next round does not begin yet.
+    /// The session to try next. `None` if there is no eligible session, or if all have been tried and it is not yet
+    /// time for the next round.
     fn next_recoverer(&self, group: &GroupName, tried: SessionId, cause: Cause) -> Option<SessionId> {
         let live = &self.recoveries.groups.get(group)?.live;
         let untried = live.range((Bound::Excluded(tried), Bound::Unbounded));
@@ -201,7 +197,7 @@ impl Sessions {
         if next.is_some() || cause != Cause::Vacated {
             return next;
         }
-        // The next round begins at once.
+        // The next round begins immediately.
         live.iter().copied().find(|&session| self.is_eligible(session))
     }
 
@@ -223,7 +219,7 @@ impl Sessions {
 }
 
 impl Machine {
-    /// Executes a report about a recovery, if it comes from the session that has the assignment (L25).
+    /// Executes a recovery report, if it comes from the assigned session (L25).
     pub(super) fn on_recovery(&mut self, report: RecoveryReport) -> Reply {
         if self.sessions.live(report.session).is_none() {
             return Reply::SessionGone;
@@ -256,13 +252,13 @@ impl Machine {
         Reply::Recovery(RecoveryAnswer::Accepted)
     }
 
-    /// Service time until which a session has to report progress, µs.
+    /// Service time by which a session must report progress, in µs.
     fn recovery_deadline_us(&self) -> u64 {
         self.time.renewed_until(RECOVERY_TIMEOUT)
     }
 
-    /// Service time has advanced: sessions that were silent for too long lose their recoveries, and
-    /// new rounds begin.
+    /// Called when service time advances. Sessions that have been silent for too long lose their recoveries, and new
+    /// rounds begin.
     pub(super) fn on_recovery_time(&mut self) {
         let now = self.time;
         let recoveries = &mut self.sessions.recoveries;
@@ -289,8 +285,7 @@ impl Machine {
                 let token = RecoveryToken(self.applied);
                 Recovery { tried: to, turn: Turn::Assigned { to, token, until_us: again_us } }
             }
-            // All eligible sessions were tried. The cause was not a new session, because that one would
-            // be next.
+            // All eligible sessions have been tried. The cause cannot be a new session, because that one would be next.
             None => {
                 let is_empty = recoveries.groups.get(&group).is_none_or(|group| group.live.is_empty());
                 Recovery { tried, turn: Turn::Vacant { again_us: (!is_empty).then_some(again_us) } }
@@ -304,8 +299,7 @@ impl Machine {
         }
     }
 
-    /// The notices about recoveries that are assigned to a session, and whether there are more than
-    /// one answer can carry.
+    /// The notices for the recoveries assigned to a session, and whether there are more than fit in one response.
     pub(super) fn recoveries_of(&self, session: SessionId) -> (impl Iterator<Item = Notice>, bool) {
         let tasks = self.sessions.recoveries.tasks.get(&session);
         let more = tasks.is_some_and(|tasks| tasks.len() > RECOVERIES_MAX);
@@ -320,7 +314,7 @@ impl Machine {
         Some(DeadSession { session: dead, token, group: group.clone(), identity: session.identity.clone() })
     }
 
-    /// The state of a dead session's recovery, for people.
+    /// The state of a dead session's recovery, for display.
     pub(super) fn recovering(&self, session: &Session) -> Option<PendingRecovery> {
         let (group, recovery) = session.recovery()?;
         let by = match recovery.turn {

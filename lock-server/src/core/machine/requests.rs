@@ -1,10 +1,10 @@
-//! Executes the requests of a session, each at most once.
+//! Executes a session's requests, each at most once.
 //!
-//! A *requeue* is the part of a release that asks for the lock again. A *place* is a position in a lock's queue. Lock
-//! *entries* are the unit in which the cluster limits its memory; see `limits.rs`.
+//! A *requeue* is the part of a release that asks for the lock again, and a *place* is a position in a lock's queue.
+//! Lock entries are the unit in which the cluster limits its memory; see `limits.rs`.
 //!
-//! The texts of refusals are part of the replies, and so of the running hash. They must stay the
-//! same while members of two releases can work together. The edge rewords them for people; see
+//! Refusal messages are part of the replies, and therefore of the running hash, so they must not change as long as
+//! members of two versions can run together. The edge rewords them for users; see
 //! [`answers`](crate::core::primary::answers).
 
 use lock_protocol::{
@@ -18,7 +18,7 @@ use super::table::{Acquired, Relation};
 use super::window::{Admission, Done};
 
 impl Machine {
-    /// `quota` is the most lock entries of the session's owner.
+    /// `quota` is the maximum number of lock entries for the session's owner.
     pub(super) fn on_request(
         &mut self,
         session: SessionId,
@@ -58,10 +58,10 @@ impl Machine {
         }
     }
 
-    /// Executes a request within a quota of `most` lock entries. A release is never refused, but can lose its requeue
+    /// Executes a request within a quota of `most` lock entries. A release is never rejected, but can lose its requeue
     /// (L37).
     fn execute_within(&mut self, session: SessionId, request: &Request, most: u64) -> Outcome {
-        // A requeue replaces the entry of a grant by those of a place.
+        // A requeue replaces a grant's one entry with the entries for a place in the queue.
         if let Command::Release { name, token, requeue: Some(_) } = &request.command {
             let freed = u64::from(self.current_grant(session, name, *token).is_some());
             if self.beyond_quota(session, PLACE_ENTRIES - freed, Some(most)).is_some() {
@@ -90,8 +90,8 @@ impl Machine {
         }
     }
 
-    /// Remembers the outcome of a request. For an acquire or requeue, only remembers that the
-    /// lock's entry has the outcome.
+    /// Remembers the outcome of a request. For an acquire or requeue, only remembers that the outcome is to be found in
+    /// the lock's entry.
     fn record(&mut self, session: SessionId, request: &Request, outcome: &Outcome) {
         let done = match (&request.command, outcome) {
             (Command::Acquire { .. } | Command::AcquireAll { .. }, Outcome::Granted { .. } | Outcome::Queued) => {
@@ -104,7 +104,7 @@ impl Machine {
         self.sessions.record(session, request.number, done);
     }
 
-    /// The size of the window of request numbers from a session's floor on.
+    /// The size of the request window that starts at a session's floor.
     fn window(&self) -> u64 {
         if self.has_room_for(1) {
             self.limits.request_window
@@ -117,9 +117,8 @@ impl Machine {
         self.sessions.entries.has_room_for(entries, &self.limits)
     }
 
-    /// Answers a repeated request. The current outcome of an acquire or requeue is in the lock's
-    /// entry. To repeat a requeue, a waiting client can send an acquire with the number of the
-    /// release.
+    /// Answers a repeated request. The current outcome of an acquire or requeue comes from the lock's entry. To repeat
+    /// a requeue, a waiting client can send an acquire with the release's request number.
     fn repeated(&self, session: SessionId, request: &Request, done: Done) -> Outcome {
         let place = self.place(session, request);
         let is_acquire = matches!(request.command, Command::Acquire { .. });
@@ -133,9 +132,9 @@ impl Machine {
         }
     }
 
-    /// Answers a request whose number is below the session's floor, and executes nothing. An acquire
-    /// that still waits can be below the floor, because "queued" counts as its answer. If such an
-    /// acquire still waits or holds the lock, the answer is its state in the lock's entry.
+    /// Answers a request whose number is below the session's floor, without executing it. A queued acquire can be below
+    /// the floor, because "queued" counts as its answer. If such an acquire is still waiting or holds the lock, the
+    /// answer is its state in the lock's entry.
     pub(super) fn below_floor(&self, session: SessionId, request: &Request) -> Outcome {
         match request.command {
             Command::Acquire { .. } | Command::AcquireAll { .. } => {
@@ -148,8 +147,8 @@ impl Machine {
         }
     }
 
-    /// The current outcome of an acquire, from the lock's entry: a place in the queue, or a grant.
-    /// For a lock set all locks must have the same outcome, because a part of the set is useless.
+    /// The current outcome of an acquire, from the lock's entry: a place in the queue, or a grant. For a lock set, all
+    /// locks must have the same outcome, because a partial set is useless.
     fn place(&self, session: SessionId, request: &Request) -> Option<Requeued> {
         let mut names = request.command.names();
         let mut combined = self.place_at(session, names.next()?, request.number)?;
@@ -176,8 +175,8 @@ impl Machine {
         }
     }
 
-    /// Answers a request that arrives after its own cancel (L12). An acquire or upgrade is not
-    /// executed. A release is executed without its requeue.
+    /// Answers a request that arrives after its own cancel (L12). An acquire or upgrade is not executed, and a release
+    /// is executed without its requeue.
     fn after_its_cancel(
         &mut self,
         session: SessionId,
@@ -200,12 +199,12 @@ impl Machine {
     }
 
     fn acquire(&mut self, session: SessionId, name: &LockName, number: RequestNumber, mode: Mode) -> Outcome {
-        // An operator has taken the lock, and the client does not know it yet.
+        // An operator has forcibly released the lock, and the client does not know yet.
         if let Some(forced) = self.forced(session, name) {
             return Outcome::AlreadyHeld { token: forced.token, mode: forced.mode };
         }
         let refusal = self.no_room(session, name, mode);
-        // The usual acquire searches the table only once.
+        // In the common case, an acquire searches the table only once.
         let (table, mut context) = self.table_and_context();
         if refusal.is_none()
             && let Some(granted) = table.acquire_free(&mut context, session, name, number, mode)
@@ -219,9 +218,9 @@ impl Machine {
         }
     }
 
-    /// A client asks for a set only if it neither holds its locks nor waits for them (see
-    /// [`Command::AcquireAll`]). So the client does not know of the grants and places that the
-    /// session still has, and they are ended.
+    /// A client only asks for a set if it neither holds nor is waiting for any of its locks (see
+    /// [`Command::AcquireAll`]). Any grants and places that the session still has are therefore unknown to the client,
+    /// and are removed.
     fn acquire_all(&mut self, session: SessionId, set: &LockSet, number: RequestNumber) -> Outcome {
         if let Some(refusal) = self.no_room_for_all(session, set) {
             return refusal;
@@ -242,7 +241,7 @@ impl Machine {
         table.acquire_all(&mut context, session, number, set).into()
     }
 
-    /// The refusal of a lock set that would exceed a limit if it had to wait. `None` if there is room.
+    /// The refusal for a lock set that would exceed a limit if it had to wait, or `None` if there is room.
     fn no_room_for_all(&self, session: SessionId, set: &LockSet) -> Option<Outcome> {
         let entry = self.sessions.live(session)?;
         let limits = &self.limits;
@@ -262,7 +261,7 @@ impl Machine {
         None
     }
 
-    /// The refusal of an acquire that would exceed a limit. `None` if there is room.
+    /// The refusal for an acquire that would exceed a limit, or `None` if there is room.
     fn no_room(&self, session: SessionId, name: &LockName, mode: Mode) -> Option<Outcome> {
         let entry = self.sessions.live(session)?;
         let limits = &self.limits;
@@ -291,8 +290,8 @@ impl Machine {
         table.acquire(&mut context, session, name.clone(), number, mode)
     }
 
-    /// Ends a grant, and requeues the session if requested. If the requeue would exceed a limit,
-    /// only the release is done.
+    /// Releases a grant, and requeues the session if requested. If the requeue would exceed a limit, only the release
+    /// happens.
     pub(super) fn release(
         &mut self,
         session: SessionId,
@@ -301,7 +300,7 @@ impl Machine {
         number: RequestNumber,
         requeue: Option<Mode>,
     ) -> Outcome {
-        // The release of a grant that an operator has taken by force confirms that the client has stopped (L23).
+        // Releasing a forced grant confirms that the client has stopped using the lock (L23).
         if let Some(forced) = self.forced(session, name)
             && forced.token == token
         {
@@ -324,13 +323,13 @@ impl Machine {
         Outcome::Released { requeued: requeued.map(Requeued::from) }
     }
 
-    /// Whether the limits of the session and the cluster allow one more place in a queue.
+    /// Whether the session's and the cluster's limits allow one more place in a queue.
     fn has_room_to_wait(&self, session: SessionId) -> bool {
         let Some(entry) = self.sessions.live(session) else { return false };
         (entry.waiting.len() as u64) < self.limits.waiters_per_session && self.has_room_for(PLACE_ENTRIES)
     }
 
-    /// Executes the requeue of a release whose grant has ended already.
+    /// Executes the requeue of a release whose grant has already ended.
     pub(super) fn requeue(
         &mut self,
         session: SessionId,
@@ -343,7 +342,7 @@ impl Machine {
         Outcome::Released { requeued }
     }
 
-    /// Makes an exclusive grant shared. It keeps its token.
+    /// Downgrades an exclusive grant to shared, keeping its token.
     fn downgrade(&mut self, session: SessionId, name: &LockName, token: FencingToken) -> Outcome {
         let Some(grant) = self.current_grant(session, name, token) else { return Outcome::NotHeld };
         if self.forced(session, name).is_some() {
@@ -362,7 +361,7 @@ impl Machine {
         Outcome::Downgraded
     }
 
-    /// Replaces a shared grant by an exclusive one with a new token, at once or not at all (L15).
+    /// Replaces a shared grant with an exclusive one that has a new token, either immediately or not at all (L15).
     fn upgrade(&mut self, session: SessionId, name: &LockName, token: FencingToken, number: RequestNumber) -> Outcome {
         let Some(grant) = self.current_grant(session, name, token) else { return Outcome::NotHeld };
         if self.forced(session, name).is_some() {
@@ -379,8 +378,8 @@ impl Machine {
         }
     }
 
-    /// Ends the acquire, whether it waits or was granted (L12). If the acquire has not arrived yet,
-    /// it will not be executed, because the client has forgotten it and would not release the lock.
+    /// Cancels the acquire, whether it is waiting or was granted (L12). If it has not arrived yet, it will never be
+    /// executed, because the client has forgotten it and would not release the lock.
     fn cancel(&mut self, session: SessionId, name: &LockName, acquire: RequestNumber) -> Outcome {
         let relation = self.relation(session, name);
         let window = self.window();
@@ -398,7 +397,7 @@ impl Machine {
         self.cancel_ahead(session, acquire, window)
     }
 
-    /// Makes sure that an acquire that has not arrived yet will not be executed.
+    /// Ensures that an acquire that has not arrived yet is never executed.
     fn cancel_ahead(&mut self, session: SessionId, acquire: RequestNumber, window: u64) -> Outcome {
         if let Some(entry) = self.sessions.live(session)
             && entry.window.admit(acquire, window) == Admission::New
@@ -413,8 +412,8 @@ impl Machine {
         self.table.relation(session, name, place)
     }
 
-    /// The grant that a release, downgrade or upgrade with this fencing token may change. Late requests name earlier
-    /// grants, and must not end the current one.
+    /// The grant that a release, downgrade or upgrade with this fencing token may change. Late requests refer to
+    /// earlier grants, and must not end the current one.
     pub(super) fn current_grant(&self, session: SessionId, name: &LockName, token: FencingToken) -> Option<&Grant> {
         self.table.get(name)?.holder(session).filter(|grant| grant.token() == token)
     }

@@ -1,20 +1,19 @@
-//! The first state of a cluster that is restored from a backup or a data directory.
+//! The initial state of a cluster restored from a backup or a data directory.
 //!
-//! It contains the limits, the service time, the marks, the reservations and the running hash of that source. Its
-//! sessions have ended, and all other locks and permits are free, because what the clients did after the
-//! source is unknown. The new cluster has to guarantee:
+//! It keeps the source's limits, service time, marks, reservations and running hash. The source's sessions have ended
+//! and all other locks and permits are free, because we do not know what the clients did afterwards. The new cluster
+//! has to guarantee:
 //!
-//! - *Its fencing tokens are above all tokens of the old cluster.* Tokens are op numbers, and the
-//!   caller chooses the op number of this state; see `core/restore/tokens.rs`.
-//! - *No lock is granted while a client of the old cluster can rely on a grant.* Such a client has
-//!   at most the longest lease of the old cluster, and renewed it last before that cluster stopped.
-//!   So the new cluster opens no session until service time has advanced by that lease, and by the
-//!   lock delays in the source. Service time never runs faster than real time, and starts when the
-//!   new cluster serves. Without a session, only a reservation can get a grant or a guarantee, and its calls
-//!   wait, too (L44).
+//! - *Its fencing tokens are higher than all of the old cluster's.* Tokens are op numbers, and the caller chooses this
+//!   state's op number; see `core/restore/tokens.rs`.
+//! - *No lock is granted while a client of the old cluster can still rely on a grant.* Such a client has at most the
+//!   old cluster's longest lease, and last renewed it before that cluster stopped. The new cluster therefore opens no
+//!   session until service time has advanced by that lease and by the lock delays in the source. Service time never
+//!   runs faster than real time, and starts when the new cluster becomes active. Without a session, only a reservation
+//!   can get a grant or a guarantee, and reservation calls wait too (L44).
 //!
-//! The wait is part of the state. While it lasts, snapshots begin with it. All other snapshots do
-//! not mention it.
+//! The waiting period is part of the state. Snapshots taken during it begin with its end time, and other snapshots omit
+//! it.
 
 use std::time::Duration;
 
@@ -28,20 +27,20 @@ use super::op::Reply;
 use super::sessions::Sessions;
 use super::time::ServiceTime;
 
-/// "PLUMRS" and the version of the format. Precedes a snapshot, followed by the end of the wait:
-/// service time in µs, little endian.
+/// "PLUMRS" and the format version. It precedes a snapshot, and is followed by the end of the waiting period as service
+/// time in µs, little endian.
 const MAGIC: [u8; 8] = *b"PLUMRS\x00\x01";
-/// Longest time for which a session can block others after its last renewal.
+/// The longest that a session can block others after its last renewal.
 const WAIT_MAX: Duration = LEASE_MAX.saturating_add(LOCK_DELAY_MAX);
 
 impl Machine {
-    /// The first state of a restored cluster, from a snapshot of the old cluster. `op` is the last op
-    /// that counts as applied. The new cluster opens no session for at least `longest_lease`, or for
-    /// the longest lease plus lock delay in the snapshot if that is longer. Each reservation takes one further op.
+    /// Builds a restored cluster's initial state from a snapshot of the old cluster. `op` is the last op that counts as
+    /// applied. The new cluster opens no session for at least `longest_lease`, or for the longest lease plus lock delay
+    /// in the snapshot if that is longer. Each reservation uses up one more op number.
     ///
     /// # Errors
-    /// One line if the bytes are not a snapshot, if the snapshot is of a later op than `op`, or if
-    /// `op` is too large.
+    /// Fails with a one-line message if the bytes are not a snapshot, the snapshot is of a later op than `op`, or `op`
+    /// is too large.
     pub fn restored(snapshot: &[u8], op: u64, longest_lease: Duration) -> Result<Machine, String> {
         let mut old = Machine::default();
         old.restore(snapshot)?;
@@ -73,8 +72,8 @@ impl Machine {
         Ok(new)
     }
 
-    /// Longest time after the end of this cluster for which a client that it knows can rely on a lock. That includes
-    /// the clients of an earlier cluster for which it still waits.
+    /// How long after this cluster stops any client it knows about can still rely on a lock. This includes the clients
+    /// of an earlier cluster that it is still waiting for.
     pub(crate) fn longest_reliance(&self) -> Duration {
         let clients = self.sessions.iter().filter(|(_, session)| !session.is_parking);
         let times = clients.map(|(_, session)| session.lease + session.lock_delay());
@@ -82,8 +81,8 @@ impl Machine {
         times.chain(guarantees).chain(self.waits_after_restore()).max().unwrap_or_default()
     }
 
-    /// Takes each mark of another history whose job is done until a later time there. Returns their number. The
-    /// quotas are wrong afterwards, until [`Machine::into_restored`] counts them.
+    /// Adopts every mark from another history that shows its job as done until a later time, and returns how many.
+    /// Quota usage is then wrong until [`Machine::into_restored`] recounts it.
     pub(crate) fn adopt_marks(&mut self, other: &Machine) -> usize {
         let done_until_ms = |stored: &StoredMark| stored.done().map(|mark| mark.period.until_ms());
         let mut count = 0;
@@ -97,13 +96,13 @@ impl Machine {
         count
     }
 
-    /// Service time until sessions can be opened; `None` if the cluster does not wait.
+    /// Service time until sessions can be opened, or `None` if the cluster is not waiting.
     pub fn waits_after_restore(&self) -> Option<Duration> {
         let left_us = self.opens_from_us.saturating_sub(self.time.0);
         (left_us > 0).then(|| Duration::from_micros(left_us))
     }
 
-    /// The answer to an open while the cluster waits.
+    /// The answer to an open during the waiting period.
     pub(super) fn refusal_after_restore(&self) -> Option<Reply> {
         let seconds = self.waits_after_restore()?.as_millis().div_ceil(1000);
         Some(Reply::Busy(format!(
@@ -111,7 +110,7 @@ impl Machine {
         )))
     }
 
-    /// The wait in bytes, for the beginning of a snapshot. Empty if the cluster does not wait.
+    /// Encodes the waiting period for the start of a snapshot. Empty if the cluster is not waiting.
     pub(super) fn write_wait(&self) -> Vec<u8> {
         match self.waits_after_restore() {
             Some(_) => [MAGIC, self.opens_from_us.to_le_bytes()].concat(),
@@ -120,7 +119,7 @@ impl Machine {
     }
 }
 
-/// The end of the wait in a snapshot, or 0 if it has none, and the rest of the snapshot.
+/// Splits a snapshot into the end of its waiting period (0 if it has none) and the rest.
 pub(super) fn take_wait(snapshot: &[u8]) -> (u64, &[u8]) {
     let wait = snapshot.strip_prefix(&MAGIC).and_then(|rest| rest.split_first_chunk());
     wait.map_or((0, snapshot), |(until_us, rest)| (u64::from_le_bytes(*until_us), rest))

@@ -1,22 +1,20 @@
-//! Retained locks: exclusive locks that stay held after the death of their session.
+//! Retained locks: exclusive locks that stay held after their session dies.
 //!
-//! A session that was closed normally retains nothing. If a session expired or was abandoned, a
-//! write that it sent under the protection of a lock may still be on its way. So if the session has
-//! a lock delay, its exclusive locks stay held for that much service time. If its death requires a
-//! recovery, they stay held until the recovery is done (see `recovery.rs`) and the lock delay has
-//! ended.
+//! A session that closed normally retains nothing. If a session expired or was abandoned, a write that it sent under a
+//! lock may still be in flight, so if it has a lock delay, its exclusive locks stay held for that much service time. If
+//! its death requires a recovery, they stay held until the recovery is done (see `recovery.rs`) and the lock delay has
+//! passed.
 //!
-//! An operator may have taken a lock by force, and it may still be blocked when its holder dies.
-//! Such a lock ignores the lock delay and becomes free, because only the holder's lease blocked it.
-//! But if the session requires a recovery, the lock waits for it like the others, because the dead
-//! session may have left unfinished work. The operator can skip the recovery explicitly.
+//! A forcibly released lock may still be blocked when its holder dies. Such a lock ignores the lock delay and is freed,
+//! because only the holder's lease was blocking it. If the session requires a recovery, however, the lock waits for it
+//! like the others, because the dead session may have left unfinished work. The operator can explicitly skip the
+//! recovery.
 //!
-//! Why it is right: the grant stays in the lock table and blocks all others, as before the death.
-//! So no other session can hold the lock. It causes no revoke, because a dead session is not asked.
-//! Shared locks and places in queues are cleaned up at once, as for any dead session. The sweep
-//! skips the exclusive locks and remembers how far it has come, so the work of each sweep op is
-//! limited and no lock is looked at twice. When nothing retains the locks any more, the session is
-//! swept again and they become free.
+//! Why this is safe: the grant stays in the lock table and blocks everyone else just as it did before the death, so no
+//! other session can hold the lock. It triggers no revoke, because revokes are not sent to dead sessions. Shared locks
+//! and places in queues are cleaned up immediately, as for any dead session. The sweep skips the exclusive locks and
+//! remembers how far it got, so each sweep op does bounded work and no lock is examined twice. Once nothing retains the
+//! locks any more, the session is swept again and they are freed.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
@@ -30,18 +28,18 @@ use super::recovery::{Recovery, Turn};
 use super::sessions::{Ending, Session, Sessions};
 use super::time::ServiceTime;
 
-/// Why the exclusive locks of a dead session are still held. Its bytes are part of snapshots.
+/// Why a dead session's exclusive locks are still held. Its encoding is part of the snapshot format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Retention {
-    /// End of the lock delay, service time, µs.
+    /// End of the lock delay, in µs of service time.
     pub(super) until_us: u64,
     /// The recovery that has to be done first; `None` if none is required or it is done.
     pub(super) recovery: Option<Recovery>,
     pub(super) swept: Swept,
 }
 
-/// How far the sweep has come in the names that a dead session holds. It frees shared locks and
-/// skips exclusive ones, which are retained.
+/// How far the sweep has got through the names that a dead session holds. It frees shared locks and skips exclusive
+/// ones, which are retained.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Swept {
     Nothing,
@@ -54,11 +52,11 @@ pub(super) enum Swept {
 #[derive(Clone, Debug, Default)]
 pub(super) struct RetentionIndex {
     sessions: BTreeSet<SessionId>,
-    /// Sessions that wait only for the end of their lock delay, by that time (service time, µs).
+    /// Sessions that are only waiting for their lock delay to pass, keyed by its end in µs of service time.
     delayed: BTreeSet<(u64, SessionId)>,
 }
 
-/// Numbers of dead sessions that retain exclusive locks, by what the locks wait for.
+/// Counts of dead sessions that retain exclusive locks, by what the locks are waiting for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RetainedCounts {
     /// The end of the lock delay.
@@ -89,8 +87,7 @@ impl RetentionIndex {
     }
 }
 
-/// Why the exclusive locks of a session are retained if it ends now. `None` if all of them become
-/// free.
+/// Why a session's exclusive locks would be retained if it ended now. `None` if they would all be freed.
 pub(super) fn retention_of(session: &Session, ending: Ending, now: ServiceTime) -> Option<Retention> {
     let until_us = match ending {
         Ending::Closed => return None,
@@ -102,7 +99,7 @@ pub(super) fn retention_of(session: &Session, ending: Ending, now: ServiceTime) 
     };
     let recovery = session.is_recovery_required().then(Recovery::new);
 
-    // A lock that an operator has taken by force waits for a recovery, but not for the lock delay.
+    // A forcibly released lock waits for a recovery, but not for the lock delay.
     let blocked = session.forced.values().filter(|forced| forced.blocked_until_us.is_some());
     let blocked = blocked.filter(|forced| forced.mode == Mode::Exclusive).count() as u64;
     let retained = match recovery {
@@ -117,7 +114,7 @@ pub(super) fn retention_of(session: &Session, ending: Ending, now: ServiceTime) 
 }
 
 impl Session {
-    /// The next name that the sweep looks at, among those that the session holds.
+    /// The next of the session's held names for the sweep to examine.
     pub(super) fn next_swept(&self) -> Option<&LockName> {
         match self.retention.as_ref().map(|retention| &retention.swept) {
             None | Some(Swept::Nothing) => self.held.first(),
@@ -142,7 +139,7 @@ impl Sessions {
         retaining.filter_map(|&id| self.get(id).and_then(|session| Some((id, session, session.retention.as_ref()?))))
     }
 
-    /// The session is recovered. Its locks become free when its lock delay has ended too.
+    /// Called when the session has been recovered. Its locks are freed once its lock delay has passed too.
     pub(super) fn on_recovered(&mut self, op: u64, id: SessionId, now: ServiceTime) {
         let free_us = self.get(id).and_then(|session| session.retention.as_ref()?.free_at_us());
         match free_us {
@@ -176,7 +173,7 @@ impl Machine {
         self.sessions.retained.delayed.first().is_some_and(|(until_us, _)| *until_us <= self.time.0)
     }
 
-    /// Ends lock delays that are due, in up to `steps` steps. Returns how many steps are left.
+    /// Ends lock delays that are due, using up to `steps` steps. Returns how many steps are left.
     pub(super) fn end_due_delays(&mut self, mut steps: usize) -> usize {
         while steps > 0
             && self.has_delay_ended()

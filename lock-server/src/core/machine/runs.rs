@@ -1,10 +1,10 @@
 //! The outcome of each job's latest run (L39).
 //!
-//! Only a reported end is stored. Without one, the outcome follows from the lock table: the run goes on
-//! exactly while its grant does. So no path that ends a grant can forget the run.
+//! Only a reported end is stored. Otherwise the outcome follows from the lock table: the run lasts exactly as long as
+//! its grant, so no code path that ends a grant can overlook the run.
 //!
-//! A job's *mark* is the stored record of its latest run and of that run's period. A run is identified by its session
-//! and by a `number` within that session.
+//! A job's mark is the stored record of its latest run and that run's period. A run is identified by its session and a
+//! `number` within that session.
 
 use lock_protocol::{EndRun, FencingToken, Job, LockName, Mark, Mode, Period, RunOutcome, Schedule, SessionId};
 use serde::{Deserialize, Serialize};
@@ -13,21 +13,21 @@ use super::Machine;
 use super::marks::StoredMark;
 use super::owners::Owner;
 
-/// Most faults that wait for [`Machine::take_job_faults`]. Later ones are dropped.
+/// Maximum number of faults buffered for [`Machine::take_job_faults`]. Later ones are dropped.
 const FAULTS_MAX: usize = 1024;
 
-/// An event of a job that needs an operator's attention.
+/// A job event that needs an operator's attention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum JobFault {
-    /// A run failed or was lost. A loss without a report counts when the next run begins.
+    /// A run failed or was lost. An unreported loss is counted when the next run begins.
     Failed,
-    /// A run followed at least one scheduled start without a run.
+    /// A run followed at least one missed scheduled start.
     MissedStart,
-    /// A call met the mark of another schedule, and either replaced it or was skipped.
+    /// A call found a mark from a different schedule, and either replaced it or was skipped.
     ScheduleChanged,
 }
 
-/// What a snapshot of format 9 stores with a mark.
+/// What snapshot format 9 stores with a mark.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Run {
     pub(super) owner: Owner,
@@ -71,7 +71,8 @@ impl Machine {
         }
     }
 
-    /// A run in this period replaces the latest one. Counts the faults that the job does not show afterwards.
+    /// Called when a run in this period replaces the latest one. Counts the faults that the job will no longer show
+    /// afterwards.
     pub(super) fn count_replaced(&mut self, latest: &StoredMark, period: Period) {
         let Run { schedule, reports_end, end, .. } = &latest.run;
         if schedule.as_ref().is_some_and(|schedule| schedule.next_start_ms < period.from_ms()) {
@@ -90,7 +91,7 @@ impl Machine {
         }
     }
 
-    /// The faults in the ops since the last call, including ops that a restart has replayed.
+    /// Returns the faults since the last call, including those from ops replayed after a restart.
     pub(crate) fn take_job_faults(&mut self) -> Vec<(LockName, JobFault)> {
         std::mem::take(&mut self.job_faults)
     }
@@ -103,10 +104,10 @@ impl Machine {
             && self.forced(session, name).is_none()
     }
 
-    /// Stores the outcome that a client reports for its run, if that run is still going on. Returns whether the run has
-    /// this outcome afterwards.
+    /// Stores the outcome that a client reports for its run, if that run is still in progress. Returns whether the run
+    /// now has this outcome.
     pub(super) fn on_end_run(&mut self, end: &EndRun) -> bool {
-        // The history follows the run even if an operator has deleted its mark.
+        // The history tracks the run even if an operator has deleted its mark.
         self.note_end_of_run(end);
 
         let EndRun { session, ref name, number, outcome, ended_ms } = *end;
@@ -116,14 +117,14 @@ impl Machine {
             return false;
         }
 
-        // A run that has ended keeps its outcome, and a report of `Running` does not end a run. A repeated report
-        // changes nothing, but succeeds again.
+        // A finished run keeps its outcome, and a report of `Running` does not end a run. A repeated report changes
+        // nothing, but succeeds again.
         let before = self.job_of(stored).outcome;
         if before != RunOutcome::Running || outcome == RunOutcome::Running {
             return before == outcome;
         }
 
-        // The mark was found above. This second look-up only borrows it mutably.
+        // The mark was found above. This second lookup only borrows it mutably.
         let Some(stored) = self.marks.by_name.get_mut(name) else { return false };
         stored.run.end = Some((outcome, ended_ms));
         stored.changed = self.applied;

@@ -1,19 +1,19 @@
 //! The table of semaphores and their permits (L33).
 //!
-//! Semaphores have their own table because a session can hold several permits while it waits for more, but can hold or
-//! await a lock only once. One lock per slot would cost ops for every slot on each acquire.
+//! Semaphores have their own table because a session can hold several permits while waiting for more, but can only hold
+//! or wait for a lock once. Using one lock per slot would cost ops for every slot on each acquire.
 //!
 //! # Invariants
 //!
-//! - A permit's token is the number of the op that asked for it. Only the first waiter is granted,
-//!   so all holders of a semaphore have smaller tokens than its waiters.
-//! - A grant leaves the weights of all holders within the limit of the granted request. A permit
-//!   that is blocked after a forced release counts as held.
-//! - The first waiter does not fit, or its session is dead.
-//! - The holders of a semaphore have different slots.
+//! - A permit's token is the number of the op that requested it. Only the first waiter is ever granted, so all of a
+//!   semaphore's holders have lower tokens than its waiters.
+//! - After a grant, the total weight of all holders is within the granted request's limit. A permit that is blocked
+//!   after a forced release counts as held.
+//! - Either the first waiter does not fit, or its session is dead.
+//! - A semaphore's holders all have different slots.
 //!
-//! Only the permits are part of snapshots. Everything else here is derived from them. Each change
-//! is a [`Semaphores::remove`] and an [`Semaphores::insert`], which keep all indexes up to date.
+//! Only the permits are part of snapshots, and everything else here is derived from them. Every change is a
+//! [`Semaphores::remove`] followed by a [`Semaphores::insert`], which keep all indexes up to date.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,16 +23,16 @@ use serde::{Deserialize, Serialize};
 
 use super::versioned::Versioned;
 
-/// A permit that is held, waited for, or not confirmed. Its bytes are part of snapshots.
+/// A permit that is held, waiting, or unconfirmed. Its encoding is part of the snapshot format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Permit {
     pub(super) name: LockName,
     pub(super) session: SessionId,
-    /// Number of the acquire.
+    /// Request number of the acquire.
     pub(super) acquire: RequestNumber,
     pub(super) size: PermitSize,
     pub(super) state: PermitState,
-    /// Service time of the grant, or of the acquire while the permit waits, µs.
+    /// Service time of the grant, or of the acquire if the permit is still waiting, in µs.
     pub(super) since_us: u64,
     /// The op that last changed this permit.
     pub(super) changed: u64,
@@ -45,12 +45,13 @@ pub(super) enum PermitState {
     Held {
         slot: u32,
     },
-    /// Taken by force. It counts until its holder confirms, at most until this service time, µs.
+    /// Forcibly released, but still counted until its holder confirms, or until this service time (in µs) at the
+    /// latest.
     Blocked {
         slot: u32,
         until_us: u64,
     },
-    /// Taken by force and free. The session still has to confirm.
+    /// Forcibly released and free, but the session still has to confirm.
     Unconfirmed,
 }
 
@@ -82,12 +83,12 @@ pub(super) struct Semaphore {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Owned {
     pub(super) by_acquire: BTreeMap<RequestNumber, FencingToken>,
-    /// Permits that were taken by force and are not confirmed.
+    /// Permits that were forcibly released and have not been confirmed.
     pub(super) forced: BTreeSet<FencingToken>,
     pub(super) counts: PermitCounts,
 }
 
-/// Numbers of permits.
+/// Permit counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PermitCounts {
     pub(crate) held: u64,
@@ -120,7 +121,7 @@ pub(super) struct Semaphores {
     by_session: BTreeMap<SessionId, Owned>,
     /// Waiting permits. The first one has waited longest.
     pub(super) waiting: BTreeSet<FencingToken>,
-    /// Blocked permits, by the service time at which they become free, µs.
+    /// Blocked permits, keyed by the service time at which they become free, in µs.
     blocked: BTreeSet<(u64, FencingToken)>,
     pub(super) counts: PermitCounts,
 }
@@ -137,7 +138,7 @@ impl Semaphores {
         Some((token, self.permits.get(&token)?))
     }
 
-    /// The slot for a new request, if it need not wait.
+    /// The slot for a new request, if it does not have to wait.
     pub(super) fn slot_at_once(&self, name: &LockName, size: PermitSize) -> Option<u32> {
         let Some(semaphore) = self.by_name.get(name) else { return Some(0) };
         if !semaphore.waiters.is_empty() {
@@ -154,12 +155,12 @@ impl Semaphores {
         Some((token, permit.session, semaphore.slot_for(permit.size)?))
     }
 
-    /// Whether the weights of all holders stay within the limit of this request if it is granted.
+    /// Whether granting this request would keep the total weight of all holders within its limit.
     pub(super) fn has_room_for(&self, name: &LockName, size: PermitSize) -> bool {
         size.fits(self.by_name.get(name).map_or(0, |semaphore| semaphore.used))
     }
 
-    /// A blocked permit whose time is over.
+    /// A blocked permit that is due to be freed.
     pub(super) fn first_due(&self, now_us: u64) -> Option<FencingToken> {
         self.blocked.first().filter(|(until_us, _)| *until_us <= now_us).map(|(_, token)| *token)
     }
@@ -185,7 +186,7 @@ impl Semaphores {
         self.permits.entry(token).or_insert(permit);
     }
 
-    /// Removes a permit from the table and all indexes, and returns it. It grants nothing to the waiters.
+    /// Removes a permit from the table and all indexes, and returns it. Does not grant anything to the waiters.
     pub(super) fn remove(&mut self, token: FencingToken) -> Option<Permit> {
         let Entry::Occupied(entry) = self.permits.entry(token) else { return None };
         let permit = entry.remove();
@@ -245,8 +246,8 @@ impl Semaphore {
     }
 }
 
-/// The slots in use, as runs from a first slot up to the next free one. So memory and time depend
-/// on the number of holders, not on the limit. Runs do not touch each other.
+/// The slots in use, stored as runs from a first slot up to the next free one, so that memory and time depend on the
+/// number of holders rather than the limit. Runs are never adjacent.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Slots(BTreeMap<u32, u32>);
 
@@ -259,9 +260,9 @@ impl Slots {
         self.0.range(..=slot).next_back().is_some_and(|(_, end)| slot < *end)
     }
 
-    /// Takes a free slot. It is below a limit, so it is not `u32::MAX`.
+    /// Takes a free slot. Slots are below a limit, so it cannot be `u32::MAX`.
     fn take(&mut self, slot: u32) {
-        // The slot joins the run that begins behind it, and the run that ends before it.
+        // Merge the slot with the run that begins right after it, and the run that ends right before it.
         let end = self.0.remove(&(slot + 1)).unwrap_or(slot + 1);
         match self.0.range_mut(..slot).next_back() {
             Some((_, before)) if *before == slot => *before = end,
@@ -269,7 +270,7 @@ impl Slots {
         }
     }
 
-    /// Frees a taken slot, which splits its run into the parts before and behind it.
+    /// Frees a taken slot, which splits its run into the parts before and after it.
     fn free(&mut self, slot: u32) {
         let Some((&first, &end)) = self.0.range(..=slot).next_back() else { return };
         if first == slot {

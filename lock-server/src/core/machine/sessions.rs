@@ -1,9 +1,8 @@
 //! Sessions and their leases.
 //!
-//! A session is dead as soon as a tick brings service time to its deadline, or the session is
-//! closed. From then on [`Sessions::live`] does not find it, so no request is executed and no lock
-//! is granted for it, and nothing revives it (L7). It stays in the table until sweeps have cleaned
-//! up behind it, in the order of session ids.
+//! A session is dead as soon as a tick advances service time to its deadline, or it is closed. From then on
+//! [`Sessions::live`] no longer finds it, so none of its requests are executed, it is granted no locks, and nothing
+//! revives it (L7). It stays in the table until sweeps have cleaned up after it, which they do in session id order.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,19 +26,19 @@ use super::time::ServiceTime;
 use super::versioned::Versioned;
 use super::window::{Done, Window};
 
-/// Names of clients and hosts are cut to this size.
+/// Client and host names are truncated to this size.
 const IDENTITY_MAX_BYTES: usize = 255;
 
 /// A session.
 #[derive(Clone, Debug)]
 pub(super) struct Session {
-    /// The client's secret, by which it proves that the session is its own.
+    /// The secret with which the client proves that the session is its own.
     pub(super) nonce: u128,
     pub(super) lease: Duration,
-    /// Service time at which it dies, µs.
+    /// Service time at which it expires, in µs.
     pub(super) deadline_us: u64,
     pub(super) dead: bool,
-    /// How it died. `None` if it is live, or if this member knows it from a snapshot.
+    /// How it died. `None` if it is live, or if this member loaded it from a snapshot.
     pub(super) ending: Option<Ending>,
     pub(super) identity: ClientIdentity,
     pub(super) owner: Owner,
@@ -50,7 +49,7 @@ pub(super) struct Session {
     /// Whether it has no client, because it is a parked lock (`parking.rs`) or a reservation.
     pub(super) is_parking: bool,
     pub(super) part: Option<Box<Part>>,
-    /// Lock entries that count for its owner's quota. Not part of snapshots.
+    /// Lock entries that count against its owner's quota. Not part of snapshots.
     pub(super) entries: u64,
     pub(super) options: SessionOptions,
     /// Why its exclusive locks are still held; `None` if it is live, or dead without retained
@@ -63,9 +62,9 @@ pub(super) struct Session {
     pub(super) held: BTreeSet<LockName>,
     /// How many of them are exclusive. Not part of snapshots.
     pub(super) exclusive: u64,
-    /// The locks that it waits for, with its place in the queue.
+    /// The locks that it is waiting for, each with its place in the queue.
     pub(super) waiting: BTreeMap<LockName, u64>,
-    /// Grants that were ended by force, until the client confirms.
+    /// Forcibly released grants, kept until the client confirms them.
     pub(super) forced: BTreeMap<LockName, Forced>,
 }
 
@@ -74,7 +73,7 @@ pub(super) struct Session {
 pub(super) struct Sessions {
     by_id: Versioned<SessionId, Session>,
     nonces: BTreeMap<u128, SessionId>,
-    /// Deadlines of live sessions, service time, µs.
+    /// Deadlines of live sessions, in µs of service time.
     deadlines: BTreeSet<(u64, SessionId)>,
     /// Dead sessions that have to be swept.
     unswept: BTreeSet<SessionId>,
@@ -86,19 +85,19 @@ pub(super) struct Sessions {
     pub(super) owners: Owners,
     /// Number of parking sessions, including dead ones.
     pub(super) parking_count: usize,
-    /// The locks that wait for a claim.
+    /// The locks that are waiting to be claimed.
     pub(super) parked: BTreeSet<LockName>,
     pub(super) reservations: Reservations,
-    /// Whether the log has had an op of level 7 or higher. [`Sessions::is_eligible`] depends on it.
+    /// Whether the log has ever contained an op of level 7 or higher. [`Sessions::is_eligible`] depends on it.
     pub(super) has_level_7: bool,
 }
 
 /// How a session ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ending {
-    /// Its client closed it normally. It retains nothing.
+    /// Its client closed it normally, so it retains nothing.
     Closed,
-    /// Its lease ended in a tick.
+    /// Its lease expired in a tick.
     Expired,
     /// Its client abandoned it. This has the same effect as an expiry.
     Abandoned,
@@ -153,13 +152,13 @@ impl Session {
     }
 }
 
-/// Whether a live session with this deadline, µs, dies: service time has reached the deadline.
+/// Whether service time has reached a live session's deadline, given in µs.
 fn has_expired(deadline_us: u64, now: ServiceTime) -> bool {
     deadline_us <= now.0
 }
 
 impl Sessions {
-    /// The sessions as objects of a snapshot.
+    /// The sessions, as versioned objects for a snapshot.
     pub(super) fn versioned(&mut self) -> &mut Versioned<SessionId, Session> {
         &mut self.by_id
     }
@@ -188,7 +187,7 @@ impl Sessions {
         self.live(id).map(|session| (id, session))
     }
 
-    /// Whether dead sessions of this group wait, and no live session can recover them.
+    /// Whether this group has dead sessions waiting for recovery, and no live session to recover them.
     pub(super) fn is_awaited(&self, group: &GroupName) -> bool {
         self.recoveries.awaits(group)
     }
@@ -198,7 +197,7 @@ impl Sessions {
         self.by_id.iter().map(|(&id, session)| (id, session))
     }
 
-    /// Like [`Sessions::iter`], behind this session.
+    /// Like [`Sessions::iter`], starting after this session.
     pub(super) fn after(&self, last: Option<SessionId>) -> impl Iterator<Item = (SessionId, &Session)> {
         self.by_id.range((last.map_or(Unbounded, Excluded), Unbounded)).map(|(&id, session)| (id, session))
     }
@@ -217,8 +216,7 @@ impl Sessions {
         self.insert(SessionId(op), session)
     }
 
-    /// Inserts a session into all indexes. If a dead session has the same nonce, the nonce now
-    /// finds the new session.
+    /// Inserts a session into all indexes. If a dead session has the same nonce, the nonce now maps to the new session.
     pub(super) fn insert(&mut self, id: SessionId, session: Session) -> &Session {
         if session.dead {
             if !session.is_swept() {
@@ -235,7 +233,7 @@ impl Sessions {
                 self.recoveries.joined(group, id);
             }
             self.deadlines.insert((session.deadline_us, id));
-            // No client may find a parking session by a repeated open.
+            // A repeated open must never return a parking session.
             if !session.is_parking {
                 self.nonces.insert(session.nonce, id);
             }
@@ -246,7 +244,7 @@ impl Sessions {
         self.by_id.entry(id).or_insert(session)
     }
 
-    /// Counts lock entries for the cluster, the session and its owner.
+    /// Charges lock entries to the cluster, the session and its owner.
     pub(super) fn charge(&mut self, id: SessionId, entries: u64) {
         self.entries.add(entries);
         let Some(session) = self.by_id.get_mut(&id) else { return };
@@ -254,7 +252,7 @@ impl Sessions {
         self.owners.change(&session.owner, |used| used.lock_entries += entries);
     }
 
-    /// The opposite of [`Sessions::charge`].
+    /// Undoes [`Sessions::charge`].
     pub(super) fn refund(&mut self, id: SessionId, entries: u64) {
         self.entries.subtract(entries);
         let Some(session) = self.by_id.get_mut(&id) else { return };
@@ -274,7 +272,7 @@ impl Sessions {
         true
     }
 
-    /// Gives a live session another lease and deadline.
+    /// Gives a live session a new lease and deadline.
     pub(super) fn reschedule(&mut self, op: u64, id: SessionId, lease: Duration, deadline_us: u64) {
         let Some(session) = self.by_id.get_mut(&id) else { return };
         debug_assert!(
@@ -290,7 +288,7 @@ impl Sessions {
         self.leases.add(session);
     }
 
-    /// Moves the ends of a session's lease, guarantee, lock delay and blocked locks.
+    /// Postpones the end of a session's lease, guarantee, lock delay and blocked locks.
     pub(super) fn postpone(&mut self, op: u64, id: SessionId, by_us: u64) {
         let Some(session) = self.by_id.get_mut(&id) else { return };
         session.changed = op;
@@ -314,7 +312,7 @@ impl Sessions {
 
     /// Renews a lease for a keep-alive. Returns false if the session is dead, evicted, parking or unknown.
     ///
-    /// `floor` is the client's lowest request number without an answer. The outcomes below it are forgotten.
+    /// `floor` is the client's lowest unanswered request number. The outcomes below it are forgotten.
     pub(super) fn renew(&mut self, op: u64, id: SessionId, floor: RequestNumber, now: ServiceTime) -> bool {
         // A session that an operator has ended must expire (L38). A parking session has no client.
         let Some(session) = self.by_id.get_mut(&id) else { return false };
@@ -324,12 +322,13 @@ impl Sessions {
 
         debug_assert!(!has_expired(session.deadline_us, now), "L7: a keep-alive revives session {id}");
         session.changed = op;
-        // Outcomes are stored to answer repeated requests. Each counts as one entry for the cluster's memory limit.
+        // Outcomes are stored to answer repeated requests. Each counts as one entry towards the cluster's memory limit.
         let forgotten_outcomes = session.raise_floor(floor);
         self.entries.subtract(forgotten_outcomes);
 
         let until_us = now.renewed_until(session.lease);
-        // The first deadline of a session includes a margin, so it can be later. A renewal never shortens a lease.
+        // A session's first deadline includes a margin, so it can be later than the new one. A renewal never shortens a
+        // lease.
         if until_us > session.deadline_us {
             self.deadlines.remove(&(session.deadline_us, id));
             self.deadlines.insert((until_us, id));
@@ -338,7 +337,7 @@ impl Sessions {
         true
     }
 
-    /// Raises the floor of a live session to that of a request that has arrived.
+    /// Raises a live session's floor to that of an incoming request.
     pub(super) fn hear(&mut self, op: u64, id: SessionId, floor: RequestNumber) {
         if let Some(session) = self.by_id.get_mut(&id).filter(|session| !session.dead) {
             session.changed = op;
@@ -356,8 +355,8 @@ impl Sessions {
         }
     }
 
-    /// Counts the locks, places and outcomes of sessions that come from a snapshot. `others` is the
-    /// number of entries that belong to no session.
+    /// Counts the locks, places and outcomes of sessions loaded from a snapshot. `others` is the number of entries that
+    /// belong to no session.
     pub(super) fn count_entries(&mut self, others: u64) {
         self.entries = EntryCount::new(others + self.iter().map(|(_, session)| session.window.len()).sum::<u64>());
         let entries = |session: &Session| session.held.len() as u64 + PLACE_ENTRIES * session.waiting.len() as u64;
@@ -366,8 +365,8 @@ impl Sessions {
         }
     }
 
-    /// Ends all sessions that have expired. Returns their number, and the locks that
-    /// [`Sessions::end`] returned for them. Parking sessions count only in `unclaimed`.
+    /// Ends all expired sessions. Returns how many there were, and the locks that [`Sessions::end`] returned for them.
+    /// Parking sessions are only counted in `unclaimed`.
     pub(super) fn expire(
         &mut self,
         op: u64,
@@ -390,9 +389,9 @@ impl Sessions {
         (expired, forced)
     }
 
-    /// Ends a session. Does nothing if it is dead or unknown. Returns the blocked locks that an
-    /// operator has taken by force and that must not wait for the lock delay. The caller has to
-    /// release them in the same op, after it has ended all sessions that die in this op.
+    /// Ends a session, or does nothing if it is dead or unknown. Returns the forcibly released, blocked locks that must
+    /// not wait for the lock delay. The caller must release them in the same op, after ending all the sessions that die
+    /// in this op.
     pub(super) fn end(
         &mut self,
         op: u64,
@@ -400,13 +399,13 @@ impl Sessions {
         ending: Ending,
         now: ServiceTime,
     ) -> Vec<(SessionId, LockName)> {
-        // The session leaves the indexes of reservations first, because `remove_part` ignores a dead session.
+        // Remove the session from the reservation indexes first, because `remove_part` ignores dead sessions.
         self.remove_part(id);
         let Some(session) = self.by_id.get_mut(&id).filter(|session| !session.dead) else { return Vec::new() };
         session.dead = true;
         session.ending = Some(ending);
         session.changed = op;
-        // A dead session answers no repeated request, so it needs no outcomes.
+        // A dead session does not answer repeated requests, so it needs no outcomes.
         let outcomes = std::mem::take(&mut session.window);
         self.entries.subtract(outcomes.len());
 
@@ -422,9 +421,9 @@ impl Sessions {
             self.recoveries.died(id);
         }
 
-        // A lock taken by force was blocked only for this session's lease, so it must not wait for the lock delay. The
-        // sweep skips exclusive locks during that delay, so the caller has to release it. In all other cases the sweep
-        // frees it, after the recovery if there is one.
+        // A forcibly released lock was only blocked for this session's lease, so it must not wait for the lock delay.
+        // The sweep skips exclusive locks during that delay, so the caller has to release it. In all other cases the
+        // sweep frees it, after the recovery if there is one.
         let has_only_lock_delay = session.retention.as_ref().is_some_and(|retention| retention.recovery.is_none());
         let mut released = Vec::new();
         for (name, forced) in std::mem::take(&mut session.forced) {
@@ -440,12 +439,12 @@ impl Sessions {
         released
     }
 
-    /// The dead session that is swept next.
+    /// The next dead session to sweep.
     pub(super) fn first_unswept(&self) -> Option<SessionId> {
         self.unswept.first().copied()
     }
 
-    /// Ends the retention of a dead session: it is swept again.
+    /// Ends a dead session's retention, so that it is swept again.
     pub(super) fn free(&mut self, op: u64, id: SessionId) {
         let Some(session) = self.by_id.get_mut(&id) else { return };
         if let Some((group, recovery)) = session.recovery() {
@@ -457,7 +456,7 @@ impl Sessions {
         self.unswept.insert(id);
     }
 
-    /// The sweep skips a retained lock.
+    /// Records that the sweep skipped a retained lock.
     pub(super) fn skip(&mut self, op: u64, id: SessionId, name: LockName) {
         let Some(session) = self.by_id.get_mut(&id) else { return };
         session.changed = op;
@@ -466,8 +465,8 @@ impl Sessions {
         }
     }
 
-    /// The sweep has reached the end of a dead session's locks. Without locks there is nothing to
-    /// recover, and the session is removed.
+    /// Called when the sweep reaches the end of a dead session's locks. If none are left, there is nothing to recover
+    /// and the session is removed.
     pub(super) fn finish_sweep(&mut self, op: u64, id: SessionId) {
         let Some(session) = self.by_id.get_mut(&id) else { return };
         session.changed = op;
@@ -499,7 +498,7 @@ impl Sessions {
     }
 }
 
-/// Cuts a text at a character boundary.
+/// Truncates a string at a character boundary.
 fn cut(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(IDENTITY_MAX_BYTES));
     text.shrink_to_fit();

@@ -1,34 +1,31 @@
 //! Lock sets: several locks that are acquired in one step.
 //!
-//! A set waits in the queue of each of its locks, at one place: the number of its op. While it
-//! waits it holds nothing, and it blocks later waiters that conflict with it. It is granted in the
-//! op after which no holder and no earlier waiter conflicts with it in any of its queues.
+//! A set waits in the queue of each of its locks at the same place, which is the number of its op. While waiting, it
+//! holds nothing and blocks later waiters that conflict with it. It is granted in the op after which no holder or
+//! earlier waiter conflicts with it in any of its queues.
 //!
 //! # Why every waiter is served, if no session waits while it holds a lock
 //!
-//! Take the waiter with the lowest place in all queues. Only holders block it. They are asked to
-//! release, and do so when their users have finished. Then this waiter is granted its locks, and
-//! the next one has the lowest place. Two sets cannot wait for each other, because the same one has
-//! the lower place in all queues that they share.
+//! Consider the waiter with the lowest place across all queues. Only holders can block it, and they are asked to
+//! release, which they do once their users have finished. That waiter is then granted its locks, and the next one has
+//! the lowest place. Two sets cannot wait for each other, because the same one is ahead in every queue that they share.
 //!
-//! If a session holds one lock and waits for another, this can fail, as it can with locks that are
-//! acquired one by one. A fixed order of the names does not help here. Example: P uses `b`. Q's set
-//! of `a` and `b` is first in the queue of `a`. P asks for `a`. Q waits for P, P waits behind Q,
-//! and `a` is free. If P could overtake the set, many sessions like P could starve sets. So
-//! programs have to avoid this, and `docs/concepts/guarantees.md` explains how.
+//! This argument can fail if a session holds one lock while waiting for another, just as it can when locks are acquired
+//! one by one, and a fixed name order does not help here. For example, P is using `b`, and Q's set of `a` and `b` is
+//! first in the queue for `a`. If P now asks for `a`, then Q waits for P and P waits behind Q, although `a` is free.
+//! Letting P overtake the set would allow many sessions like P to starve sets, so applications have to avoid this, and
+//! `docs/concepts/guarantees.md` explains how.
 //!
 //! # Why no set is forgotten
 //!
-//! A set becomes free by its own op, or by a change of one of its queues. Each change ends in
-//! [`super::table::pass_on`], which notes every set that this queue blocked before the change and
-//! does not block after it. [`Table::settle_sets`] looks at all of them before the op ends. Sets
-//! that the queue did not block before wait for another lock, so they are not looked at again.
-//! There may be thousands of them. Later waiters cannot block a set, so each queue frees a set
-//! once.
+//! A set becomes free either in its own op or through a change to one of its queues. Every change ends in
+//! [`super::table::pass_on`], which notes each set that this queue blocked before the change and no longer blocks.
+//! [`Table::settle_sets`] examines all of them before the op ends. Sets that the queue did not block before are waiting
+//! for another lock and may number in the thousands, so they are not examined again. Later waiters cannot block a set,
+//! so each queue frees a set only once.
 //!
-//! A set whose session is dead is not granted. It stays in the way until a sweep removes it, like a
-//! dead holder. If other ops removed such sets, one op might have to clean up behind all sessions
-//! that died together.
+//! A set whose session is dead is never granted. Like a dead holder, it blocks others until a sweep removes it. If
+//! other ops removed such sets, a single op might have to clean up after all the sessions that died together.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -42,7 +39,7 @@ use super::queue::{Queue, Waiter};
 use super::steps::step;
 use super::table::{Acquired, OpContext, Table, pass_on};
 
-/// The lock sets that wait, by place.
+/// The waiting lock sets, by place.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sets(BTreeMap<u64, LockSet>);
 
@@ -57,8 +54,7 @@ impl Sets {
 }
 
 impl Table {
-    /// Takes all these locks, or joins all their queues. The session must neither hold any of them
-    /// nor wait for it.
+    /// Acquires all of these locks, or joins all their queues. The session must not hold or be waiting for any of them.
     pub(super) fn acquire_all(
         &mut self,
         context: &mut OpContext<'_>,
@@ -95,12 +91,12 @@ impl Table {
         Acquired::Queued
     }
 
-    /// Grants each lock set that this op has freed. Then reports all grants of this op, because it
-    /// is certain only then which sessions wait behind them.
+    /// Grants each lock set that this op has freed, and then reports all of this op's grants, because only then is it
+    /// certain which sessions are waiting behind them.
     pub(super) fn settle_sets(&mut self, context: &mut OpContext<'_>) {
-        // `context.sets` has the places of the sets that one of their locks has stopped blocking, the oldest first.
+        // `context.sets` holds the places of the sets that one of their locks has stopped blocking, oldest first.
         while let Some(place) = context.sets.pop_first() {
-            // This op can have granted or removed the set since it was noted.
+            // This op may have granted or removed the set since it was noted.
             let Some(set) = self.sets.0.get(&place) else { continue };
             // A dead session is not eligible. From cluster level 7 on, neither is one that an operator is ending.
             let is_eligible = context.sessions.is_eligible(self.session_at(set.first(), place));
@@ -159,7 +155,7 @@ impl Table {
     /// Derives the lock sets from the queues of a snapshot.
     ///
     /// # Errors
-    /// The queues contradict each other.
+    /// Fails if the queues contradict each other.
     pub(super) fn derive_sets(&mut self) -> Result<(), &'static str> {
         let mut found: BTreeMap<u64, (Waiter, Vec<(LockName, Mode)>)> = BTreeMap::new();
         for (name, lock) in self.locks.iter() {

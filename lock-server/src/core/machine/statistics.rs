@@ -1,14 +1,13 @@
-//! Counts what the executed ops did. A member resets the counts when it has replayed the old ops.
+//! Statistics about executed ops. A member resets them once it has replayed the old ops.
 //!
-//! The counts are not part of the state: they are not in snapshots or in the hash, and no op
-//! depends on them. Durations are in service time, so their resolution is a tick, and outages are
-//! not included.
+//! They are not part of the replicated state: they are not in snapshots or the hash, and no op depends on them.
+//! Durations are in service time, so their resolution is one tick and they exclude outages.
 
 use std::time::Duration;
 
 use super::{Machine, Revoke};
 
-/// Upper bounds of the classes of [`Durations`], µs. The last class has no upper bound.
+/// Upper bounds of the [`Durations`] buckets, in µs. The last bucket is unbounded.
 pub const DURATION_BOUNDS_US: [u64; 20] = [
     50,
     100,
@@ -35,16 +34,16 @@ pub const DURATION_BOUNDS_US: [u64; 20] = [
 /// A histogram of durations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Durations {
-    /// Number of durations in each class.
+    /// Number of durations in each bucket.
     pub counts: [u64; DURATION_BOUNDS_US.len() + 1],
-    /// Sum of all durations, µs.
+    /// Sum of all durations, in µs.
     pub sum_us: u64,
 }
 
-/// What the executed ops did.
+/// Statistics about executed ops.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
-    /// Sessions opened, without repeated opens.
+    /// Sessions opened, not counting repeated opens.
     pub opened: u64,
     /// Sessions that their clients closed.
     pub closed: u64,
@@ -56,28 +55,29 @@ pub struct Statistics {
     pub forced: u64,
     /// Acquires granted by their own op.
     pub granted_at_once: u64,
-    /// Time that acquires waited in a queue before they were granted.
+    /// How long acquires waited in a queue before being granted.
     pub waits: Durations,
-    /// Duration of the grants that ended. An upgrade ends a grant and begins another.
+    /// How long finished grants lasted. An upgrade ends one grant and begins another.
     pub holds: Durations,
-    /// Current number of waiters, over all locks.
+    /// Current number of waiters across all locks.
     pub waiters: u64,
 }
 
 impl Machine {
-    /// What the executed ops did.
+    /// Returns the statistics about executed ops.
     pub fn statistics(&self) -> &Statistics {
         &self.statistics
     }
 
-    /// Sets all counts of events to 0.
+    /// Resets all event counters to 0.
     pub(crate) fn reset_counters(&mut self) {
         self.statistics = Statistics { waiters: self.statistics.waiters, ..Statistics::default() };
         self.permit_statistics = Default::default();
     }
 
-    /// Service time for which the holder has had the lock while its first waiter waited. `None` if the
-    /// holder has published a value: a leader keeps its lock on purpose while candidates wait. So does a borrower.
+    /// How long the holder has kept the lock while its first waiter waited, in service time. `None` if the holder has
+    /// published a value, because a leader keeps its lock on purpose while candidates wait. The same goes for a
+    /// borrower.
     pub(crate) fn revoke_age(&self, revoke: &Revoke) -> Option<Duration> {
         let lock = self.table.get(&revoke.name)?;
         if lock.value(revoke.session).is_some() || self.sessions.reservations.of_lock(&revoke.name).is_some() {

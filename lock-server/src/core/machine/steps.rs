@@ -1,4 +1,4 @@
-//! Counts the waiters and holders that an op looks at, for the tests that limit them.
+//! Counts the waiters and holders that an op examines, for tests that bound this number.
 
 #[cfg(test)]
 use std::cell::Cell;
@@ -8,7 +8,7 @@ thread_local! {
     static COUNT: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Called for each waiter or holder that is looked at. Does nothing in a normal build.
+/// Called for each waiter or holder examined. Does nothing in a normal build.
 #[inline(always)]
 pub(super) fn step() {
     #[cfg(test)]

@@ -1,10 +1,9 @@
-//! Cleaning up behind dead sessions, and freeing blocked locks that are due.
+//! Cleans up after dead sessions, and frees blocked locks that are due.
 //!
-//! A session that dies with a hundred thousand locks must not hold up the others. So each op takes
-//! a limited number of steps, beginning with the lowest dead session: first its places in queues by
-//! name, then its locks by name, then the session itself. The primary submits sweeps one at a time
-//! while [`Machine::needs_sweep`]. A sweep op names no session, because the state already
-//! determines which sessions are dead.
+//! A session that dies with a hundred thousand locks must not hold up the others, so each op takes a bounded number of
+//! steps. It starts with the lowest dead session, and removes its places in queues by name, then its locks by name,
+//! then the session itself. The primary submits sweeps one at a time while [`Machine::needs_sweep`]. A sweep op does
+//! not specify a session, because the state already determines which sessions are dead.
 
 use lock_protocol::{LockName, SessionEnd, SessionId};
 
@@ -12,8 +11,8 @@ use super::Machine;
 use super::op::Reply;
 use super::sessions::Ending;
 
-/// Most steps of one op. A step frees a lock, skips a retained one, leaves a queue, ends a permit,
-/// or removes a mark or a session. Leaving all queues of a lock set is one step.
+/// Maximum number of steps per op. A step frees a lock, skips a retained one, leaves a queue, ends a permit, or removes
+/// a mark or a session. Leaving all of a lock set's queues is one step.
 pub const SWEEP_MAX_STEPS: usize = 1000;
 
 impl Machine {
@@ -39,8 +38,7 @@ impl Machine {
         Reply::Swept { more: self.needs_sweep() }
     }
 
-    /// A close does not say whether the client has flushed its work. So it is refused if a recovery
-    /// could be needed.
+    /// A close does not say whether the client has flushed its work, so it is rejected if a recovery could be needed.
     pub(super) fn on_close(&mut self, session: SessionId) -> Reply {
         let entry = self.sessions.live(session);
         if entry.is_some_and(|entry| entry.is_recovery_required() && entry.exclusive > 0) {
@@ -51,7 +49,7 @@ impl Machine {
         self.on_end(session, SessionEnd::Flushed)
     }
 
-    /// Ends the session and cleans up at once, as far as one op may. Sweeps do the rest.
+    /// Ends the session and immediately cleans up as much as one op may. Sweeps do the rest.
     pub(super) fn end_now(&mut self, session: SessionId, ending: Ending) -> Reply {
         if let Some(entry) = self.sessions.live(session) {
             self.statistics.closed += u64::from(!entry.is_parking);

@@ -1,11 +1,10 @@
 //! The lock table: who holds each lock, who waits for it, and who gets it next.
 //!
-//! Every change that frees a lock, or part of it, ends in [`pass_on`] in the same op. It grants the
-//! lock to the head of the queue while the head is compatible with the holders, and stops at the
-//! first waiter that is not. So the queue is served in order, no waiter overtakes an exclusive one,
-//! and shared waiters at the head are granted together. If the session of the head is not eligible,
-//! the waiter is removed instead. Lock sets wait in the same queues; see `sets.rs`. A reserved lock
-//! does not follow its queue; see `reservations/borrowing.rs`.
+//! Every change that frees a lock, or part of it, ends in [`pass_on`] within the same op. That function keeps granting
+//! the lock to the head of the queue until it reaches a waiter that conflicts with the holders. The queue is thus
+//! served in order, no waiter overtakes an exclusive one, and shared waiters at the head are granted together. If the
+//! head's session is not eligible, the waiter is removed instead. Lock sets wait in the same queues; see `sets.rs`. A
+//! reserved lock does not follow its queue; see `reservations/borrowing.rs`.
 
 use std::collections::BTreeSet;
 use std::collections::btree_map::{Entry, VacantEntry};
@@ -38,14 +37,13 @@ pub(super) struct OpContext<'a> {
     pub(super) statistics: &'a mut Statistics,
     /// Number of the op.
     pub(super) op: u64,
-    /// Service time, µs.
+    /// Service time, in µs.
     pub(super) now_us: u64,
-    /// The acquire that this op executes. Its session learns of its grant from the reply, not from
-    /// a notice.
+    /// The acquire that this op executes. Its session learns of the grant from the reply rather than from a notice.
     pub(super) own: Option<(SessionId, RequestNumber)>,
     /// Places of lock sets that this op may have freed.
     pub(super) sets: BTreeSet<u64>,
-    /// Grants that this op began and whose sessions have not been told.
+    /// Grants made by this op whose sessions have not been told yet.
     pub(super) granted: Vec<(LockName, Grant)>,
 }
 
@@ -83,13 +81,12 @@ impl Table {
         self.locks.range((start, Bound::Unbounded))
     }
 
-    /// The locks of a snapshot, in their order.
+    /// Builds the table from a snapshot's locks, which are in order.
     pub(super) fn restored(locks: Vec<(LockName, Lock)>) -> Table {
         Table { locks: Versioned::restored(locks), sets: Sets::default() }
     }
 
-    /// How the session relates to the lock. `place` is the session's place in the queue, as its own
-    /// index has it.
+    /// How the session relates to the lock. `place` is the session's place in the queue, according to its own index.
     pub(super) fn relation(&self, session: SessionId, name: &LockName, place: Option<u64>) -> Relation {
         let Some(lock) = self.locks.get(name) else { return Relation::Neither };
         if let Some(grant) = lock.holder(session) {
@@ -101,7 +98,7 @@ impl Table {
         }
     }
 
-    /// Takes the lock, or joins its queue. The session must neither hold the lock nor wait for it.
+    /// Acquires the lock, or joins its queue. The session must not hold the lock or be waiting for it.
     pub(super) fn acquire(
         &mut self,
         context: &mut OpContext<'_>,
@@ -130,7 +127,7 @@ impl Table {
         }
     }
 
-    /// Takes the lock if it has no holder and no waiter. Otherwise it changes nothing.
+    /// Acquires the lock if it has no holders or waiters, and otherwise changes nothing.
     pub(super) fn acquire_free(
         &mut self,
         context: &mut OpContext<'_>,
@@ -143,9 +140,8 @@ impl Table {
         Some(grant_free(entry, context, session, acquire, mode))
     }
 
-    /// Ends the session's grant, requeues the session if requested, and passes the lock on. The
-    /// session must hold the lock. The requeue comes first, so that the next holder is told whether
-    /// others wait.
+    /// Releases the session's grant, requeues the session if requested, and passes the lock on. The session must hold
+    /// the lock. The requeue comes first, so that the next holder is told whether others are waiting.
     pub(super) fn release(
         &mut self,
         context: &mut OpContext<'_>,
@@ -186,15 +182,13 @@ impl Table {
         requeue.map(|(_, mode)| self.acquired(context, session, name, mode))
     }
 
-    /// Leaves the queue, or all queues of the lock set. This can free shared waiters behind an
-    /// exclusive one.
+    /// Leaves the queue, or all of a lock set's queues. This can unblock shared waiters behind an exclusive one.
     pub(super) fn leave(&mut self, context: &mut OpContext<'_>, session: SessionId, name: &LockName) {
         self.leave_unsettled(context, session, name);
         self.settle_sets(context);
     }
 
-    /// Leaves the queue of each of these locks in which the session waits, whatever request joined
-    /// it.
+    /// Leaves the queue of each of these locks that the session is waiting for, whichever request joined it.
     pub(super) fn leave_all(&mut self, context: &mut OpContext<'_>, session: SessionId, set: &LockSet) {
         for (name, _) in set.iter() {
             if context.sessions.get(session).is_some_and(|entry| entry.waiting.contains_key(name)) {
@@ -232,8 +226,7 @@ impl Table {
         self.tidy(name);
     }
 
-    /// Removes the lock if it has no holder and no waiter, and returns it to the short form if
-    /// possible.
+    /// Removes the lock if it has no holders or waiters, and converts it back to the short form if possible.
     pub(super) fn tidy(&mut self, name: &LockName) {
         if let Entry::Occupied(mut entry) = self.locks.entry(name.clone()) {
             match entry.get_mut() {
@@ -254,8 +247,7 @@ impl Table {
         Acquired::Queued
     }
 
-    /// Makes the session's exclusive grant shared, and grants the lock to shared waiters at the
-    /// head of the queue.
+    /// Downgrades the session's exclusive grant, and grants the lock to shared waiters at the head of the queue.
     pub(super) fn downgrade(&mut self, context: &mut OpContext<'_>, session: SessionId, name: &LockName) {
         let lock = self.locks.get_mut(name);
         let lock = lock.unwrap_or_else(|| panic!("session {session} downgrades '{name}', which is free"));
@@ -267,8 +259,8 @@ impl Table {
         context.report_downgrade(name, session, grant.token());
         context.session(session).exclusive -= 1;
         pass_on(full, name, context, before, Vec::new());
-        // A waiting lock set may still wait for another lock. Then the demand has not changed, but
-        // this grant does not block the set any more.
+        // A queued lock set may still be waiting for another lock. The demand is then unchanged, but this grant no
+        // longer blocks the set.
         if full.demand().target(Mode::Shared).is_none() {
             context.effects.withdraw(session, name);
         }
@@ -276,9 +268,8 @@ impl Table {
         self.settle_sets(context);
     }
 
-    /// Ends the session's shared grant and begins an exclusive one, by the request `acquire`.
-    /// Returns `None` and changes nothing if another session holds the lock or waits for it, even a
-    /// dead one.
+    /// Replaces the session's shared grant with an exclusive one for the request `acquire`. Returns `None` and changes
+    /// nothing if another session, even a dead one, holds the lock or is waiting for it.
     pub(super) fn upgrade(
         &mut self,
         context: &mut OpContext<'_>,
@@ -324,7 +315,7 @@ impl Table {
         lock.full(op).values.insert(session, value);
     }
 
-    /// Derives the index of revokes from the locks.
+    /// Derives the revoke index from the locks.
     pub(super) fn derive_revokes(&self, effects: &mut Effects) {
         let unheld = FullLock::unheld(0).before_change();
         for (name, lock) in self.locks.iter() {
@@ -352,10 +343,9 @@ fn grant_free(
     Acquired::Granted { token, others_waiting: false }
 }
 
-/// Grants the lock from the head of the queue while the holders admit it, and updates the revokes.
-/// `before` describes the lock before the caller changed it, and `granted` contains the grants that this op has already
-/// begun. Lock sets are not granted here. If the change has freed any, [`Table::settle_sets`] looks at them later in
-/// the op.
+/// Grants the lock from the head of the queue for as long as the holders allow it, and updates the revokes. `before`
+/// describes the lock before the caller changed it, and `granted` contains the grants that this op has already made.
+/// Lock sets are not granted here: if the change has freed any, [`Table::settle_sets`] examines them later in the op.
 pub(super) fn pass_on(
     lock: &mut FullLock,
     name: &LockName,
@@ -392,7 +382,7 @@ pub(super) fn pass_on(
         }
     }
 
-    // `settle_sets` grants the freed sets and tells the new holders, when the op has changed all its locks.
+    // `settle_sets` grants the freed sets and notifies the new holders, once the op has changed all its locks.
     context.sets.extend(lock.freed_sets(before));
     context.granted.extend(granted.iter().map(|grant| (name.clone(), *grant)));
     // Updates the revokes, which ask the holders to release or downgrade the lock for the remaining waiters.
@@ -437,7 +427,7 @@ impl OpContext<'_> {
         assert!(session.held.insert(name), "a session holds a lock twice");
     }
 
-    /// Ends a grant with its value and its revoke, without passing the lock on.
+    /// Ends a grant, along with its value and its revoke, without passing the lock on.
     pub(super) fn end_grant(&mut self, lock: &mut FullLock, session: SessionId, name: &LockName) {
         let grant = lock.holders.remove(&session);
         let grant = grant.unwrap_or_else(|| panic!("session {session} releases '{name}' without holding it"));

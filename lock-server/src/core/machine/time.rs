@@ -1,33 +1,31 @@
-//! Service time: the replicated clock that leases are counted in.
+//! Service time: the replicated clock in which leases are measured.
 //!
-//! It advances only by the elapsed time in tick ops, which one primary measures between two
-//! readings of its own clock. The elapsed time of a tick is cut to a cap, and the rest is lost. So
-//! service time never runs faster than real time. An outage, a paused primary or a failover makes
-//! it slower, which makes leases longer, never shorter.
+//! It only advances by the elapsed time in tick ops, which a single primary measures between two readings of its own
+//! clock. Each tick's elapsed time is capped and the excess is discarded, so service time never runs faster than real
+//! time. An outage, a paused primary or a failover slows it down, which makes leases longer, never shorter.
 
 use std::time::Duration;
 
 use lock_protocol::{LEASE_MAX, tick_interval};
 
-/// Service time since the cluster was bootstrapped, µs.
+/// Service time since the cluster was bootstrapped, in µs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct ServiceTime(pub(super) u64);
 
 impl ServiceTime {
-    /// Adds the elapsed time of a tick, cut to the cap for this lease (L4).
+    /// Adds a tick's elapsed time, limited to the cap for this lease (L4).
     pub(super) fn advance(&mut self, elapsed_us: u64, lease: Option<Duration>) {
         let cap_us = tick_cap_us(lease.unwrap_or(LEASE_MAX));
         self.0 = self.0.saturating_add(elapsed_us.min(cap_us));
     }
 
-    /// The end of a lease that a tick renews after it has added its elapsed time.
+    /// The expiry of a lease that a tick renews after adding its elapsed time.
     pub(super) fn renewed_until(self, lease: Duration) -> u64 {
         self.0.saturating_add(micros(lease))
     }
 
-    /// The end of a lease that begins between two ticks. The next tick also adds time from before
-    /// the session was opened, at most one cap. That cap is at most the cap for this session's own
-    /// lease; see `long_ticks.rs`.
+    /// The expiry of a lease that begins between two ticks. The next tick also adds up to one cap of time from before
+    /// the session was opened. That cap is no larger than the one for this session's own lease; see `long_ticks.rs`.
     pub(super) fn opened_until(self, lease: Duration) -> u64 {
         self.renewed_until(lease).saturating_add(tick_cap_us(lease))
     }
@@ -44,7 +42,7 @@ impl ServiceTime {
     }
 }
 
-/// The cap on the elapsed time of a tick: two tick intervals for this lease, µs.
+/// The cap on a tick's elapsed time: two tick intervals for this lease, in µs.
 pub(super) fn tick_cap_us(lease: Duration) -> u64 {
     micros(2 * tick_interval(lease))
 }

@@ -1,22 +1,22 @@
-//! The numbers of ops, which become fencing tokens and session ids.
+//! Op numbers, which become fencing tokens and session ids.
 //!
-//! **An op's number is its position in the log plus an offset that never falls.** So the numbers rise,
-//! whatever floors the log contains. docs/internals/protocol.md explains where the floors come from.
+//! **An op's number is its position in the log plus an offset that never decreases.** The numbers therefore always
+//! increase, whatever floors the log contains. docs/internals/protocol.md explains where the floors come from.
 //!
-//! *Clock tokens* are raised to the majority's wall-clock time by each view, and whenever they lag behind it.
-//! *Counter tokens* are only positions in the log.
+//! *Clock tokens* are raised to the majority's wall-clock time at the start of each view, and whenever they lag behind
+//! it. *Counter tokens* are simply positions in the log.
 
 use rsm::{Payload, StateMachine, StoredState};
 
 use super::{Machine, Op, Reply};
 
-/// A raise stays below this number. That leaves 2^52 ops until floating-point numbers round a token.
+/// Exclusive upper bound on a raise. It leaves 2^52 ops before floating-point numbers would round a token.
 pub(super) const FLOOR_END: u64 = 1 << 52;
-/// Time by which clock tokens may lag behind the majority's time, in µs.
+/// How far clock tokens may lag behind the majority's time, in µs.
 const LAG_MAX_US: u64 = 2_000_000;
 
 impl Machine {
-    /// Whether the log has had an [`Op::RaiseTokens`].
+    /// Whether the log has ever contained an [`Op::RaiseTokens`].
     pub fn has_clock_tokens(&self) -> bool {
         self.token_offset.is_some()
     }
@@ -26,12 +26,12 @@ impl Machine {
         self.token_offset.unwrap_or(0)
     }
 
-    /// Whether the next op needs a raise to this wall-clock time before it.
+    /// Whether the next op must be preceded by a raise to this wall-clock time.
     pub(crate) fn lags_behind(&self, time_us: u64) -> bool {
         self.has_clock_tokens() && time_us < FLOOR_END && time_us.saturating_sub(self.applied) > LAG_MAX_US
     }
 
-    /// Why a raise to this wall-clock time would not be above all present tokens.
+    /// Explains why a raise to this wall-clock time would not exceed all existing tokens.
     pub(crate) fn clock_problem(&self, time_us: u64) -> Option<String> {
         if !self.has_clock_tokens() {
             return None;
@@ -55,7 +55,7 @@ impl Machine {
         Reply::Enabled
     }
 
-    /// The offset after the last entry of a store. A witness knows only the raises that its log still has.
+    /// The offset after a store's last entry. A witness only knows about the raises that are still in its log.
     pub(crate) fn token_offset_in(stored: &StoredState) -> Result<u64, String> {
         let mut machine = Machine::default();
         if let Some(image) = stored.snapshot.as_ref().filter(|image| image.size_bytes() > 0) {

@@ -1,20 +1,20 @@
-//! What the state says about a try, before the try joins a queue (L45).
+//! What the state can tell about a try-acquire before it joins a queue (L45).
 
 use lock_protocol::{LockName, LockSet, Mode, SessionId};
 
 use super::Machine;
 
-/// Most holders that one call asks. If they have only cached their locks, the try's acquire revokes those, and its
-/// next call finds the remaining holders.
+/// Maximum number of holders that one call asks. If they have merely cached their locks, the try's acquire revokes
+/// those, and its next call finds the remaining holders.
 const HOLDERS_MAX: usize = 64;
 
 impl Machine {
-    /// Whether a reservation keeps one of these locks from the session.
+    /// Whether a reservation prevents the session from getting one of these locks.
     pub fn is_reserved_against(&self, session: SessionId, locks: &LockSet) -> bool {
         locks.iter().any(|(name, _)| !self.sessions.may_hold(session, name))
     }
 
-    /// The other sessions whose grants conflict with these locks, each with the lock and its wanted mode.
+    /// The other sessions whose grants conflict with these locks, each with the lock and the requested mode.
     pub fn rival_holders(&self, session: SessionId, locks: &LockSet) -> Vec<(SessionId, LockName, Mode)> {
         let mut rivals = Vec::new();
         for (name, mode) in locks.iter() {

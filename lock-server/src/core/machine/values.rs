@@ -1,8 +1,7 @@
 //! Values that holders publish with their locks (L27).
 //!
-//! A value belongs to a grant and ends with it. An upgrade begins a new grant. The client numbers
-//! its values, and a later value has a greater number. So a repeated or late request changes
-//! nothing.
+//! A value belongs to a grant and ends with it, and an upgrade begins a new grant. The client numbers its values in
+//! increasing order, so a repeated or late request changes nothing.
 
 use lock_protocol::{LockChange, LockValue, Publish, Published};
 use serde::{Deserialize, Serialize};
@@ -11,10 +10,10 @@ use super::Machine;
 use super::op::Reply;
 use super::requests::no_entries_left;
 
-/// Bytes of a value that count as one lock entry.
+/// Number of value bytes that count as one lock entry.
 const ENTRY_BYTES: usize = 256;
 
-/// A value. Its bytes are part of snapshots.
+/// A published value. Its encoding is part of the snapshot format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct GrantValue {
     pub(super) number: u64,
@@ -22,31 +21,30 @@ pub(super) struct GrantValue {
 }
 
 impl GrantValue {
-    /// The number of lock entries that the value counts as: one for its place in the lock, and more
-    /// for its text.
+    /// The value's cost in lock entries: one for its slot in the lock, plus more for its text.
     pub(super) fn entries(&self) -> u64 {
         1 + self.value.as_str().len().div_ceil(ENTRY_BYTES) as u64
     }
 }
 
 impl Machine {
-    /// Whether any session has ever tried to publish a value, or permits are enabled. From then on, snapshots have a
-    /// format that versions without values cannot read.
+    /// Whether any session has ever tried to publish a value, or permits are enabled. From then on, snapshots use a
+    /// format that versions without value support cannot read.
     pub fn has_published(&self) -> bool {
         self.has_published
     }
 
     /// Sets the value of a grant and notifies the watchers.
     ///
-    /// Memory is limited in *lock entries*, where a held lock counts as one. The value must fit into the cluster's
-    /// limit and into `quota`, which is the limit for the session's identity.
+    /// Memory is limited in lock entries, where a held lock counts as one. The value must fit within the cluster's
+    /// limit and within `quota`, the limit for the session's identity.
     pub(super) fn on_publish(&mut self, publish: Publish, quota: Option<u64>) -> Reply {
-        // The flag records that the log has had this op, whether or not it succeeds. The primary submits the op only if
-        // all members know values. So all of them can read the snapshot format with values, which the flag selects.
+        // The flag records that the log has contained this op, whether or not it succeeds. The primary only submits the
+        // op if all members support values, so all of them can read the snapshot format that the flag selects.
         self.has_published = true;
         let Publish { session, name, token, number, value } = publish;
 
-        // A grant can stay in the table after its session has ended or an operator has taken it by force.
+        // A grant can stay in the table after its session has ended or it has been forcibly released.
         let Some(lock) = self.table.get(&name) else { return Reply::Published(Published::NotHeld) };
         let has_grant = lock.holder(session).is_some_and(|grant| grant.token() == token);
         if !has_grant || !self.is_served(session) || self.forced(session, &name).is_some() {

@@ -2,19 +2,16 @@
 //!
 //! # Why it is right
 //!
-//! Each object has the number of the op that last changed it. A snapshot of the state after op S
-//! goes through the keys in order, one part at a time, and ops above S are executed between the
-//! parts. An object can be changed, replaced or removed only through [`Versioned::entry`] and
-//! [`Versioned::get_mut`]. If the snapshot has not reached the object yet, and its last change is
-//! at or below S, these functions save its record first. So until the snapshot reaches a key, the
-//! object as it was at S is either saved, or unchanged in the map. An object in the map that is
-//! newer than S was saved in its old form, or did not exist at S. For each key, the snapshot takes
-//! the saved record. Without a saved record, it takes the object from the map and skips objects that
-//! are newer than S. The result is exactly the map at S.
+//! Each object records the op that last changed it. A snapshot of the state after op S walks the keys in order, one
+//! part at a time, while ops above S are executed between the parts. An object can only be changed, replaced or removed
+//! through [`Versioned::entry`] and [`Versioned::get_mut`], which first save its record if the snapshot has not reached
+//! it yet and it last changed at or before S. Until the snapshot reaches a key, the object as of S is therefore either
+//! saved, or unchanged in the map. An object in the map that is newer than S was either saved in its old form, or did
+//! not exist at S. For each key, the snapshot uses the saved record if there is one, and otherwise the object in the
+//! map, skipping objects newer than S. The result is exactly the map at S.
 //!
-//! The cost is one look-up per change while a snapshot is taken, and nothing otherwise. Each object
-//! is saved at most once per snapshot, as its record. At worst, all objects that change during a
-//! snapshot are in memory twice.
+//! This costs one lookup per change while a snapshot is in progress, and nothing otherwise. Each object is saved at
+//! most once per snapshot, as its record. At worst, every object that changes during a snapshot is in memory twice.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -22,15 +19,14 @@ use std::ops::{Bound, RangeBounds};
 
 use super::snapshot::Format;
 
-/// An object that is not in the snapshot counts as this many bytes, so that a part ends even if
-/// there is little to write.
+/// A skipped object counts as this many bytes, so that a part ends even if there is little to write.
 const PASSED_BYTES: usize = 16;
 
 /// What a [`Versioned`] map holds.
 pub(super) trait Object<K> {
     /// The op that last changed it.
     fn changed(&self) -> u64;
-    /// Appends its record in a snapshot of this format.
+    /// Appends its record for a snapshot in this format.
     fn write(&self, key: &K, format: Format, bytes: &mut Vec<u8>);
 }
 
@@ -44,12 +40,12 @@ pub(super) struct Versioned<K, V> {
 /// The part of a snapshot that is still to be written.
 #[derive(Clone, Debug)]
 struct Frozen<K> {
-    /// The snapshot shows the map after this op.
+    /// The snapshot reflects the map after this op.
     op: u64,
     format: Format,
     /// The last key that the snapshot has passed.
     passed: Option<K>,
-    /// Saved records of objects behind that key that have changed since the op.
+    /// Saved records of the objects after that key that have changed since the op.
     saved: BTreeMap<K, Vec<u8>>,
 }
 
@@ -60,8 +56,7 @@ impl<K, V> Default for Versioned<K, V> {
 }
 
 impl<K: Ord + Clone, V: Object<K>> Versioned<K, V> {
-    /// Makes a map from objects in the order of their keys. Collecting them at once is faster than
-    /// inserting each.
+    /// Builds a map from objects sorted by key. Collecting them in bulk is faster than inserting them one by one.
     pub(super) fn restored(objects: Vec<(K, V)>) -> Self {
         Versioned { objects: objects.into_iter().collect(), frozen: None }
     }
@@ -82,13 +77,13 @@ impl<K: Ord + Clone, V: Object<K>> Versioned<K, V> {
         self.objects.range(range)
     }
 
-    /// The object, if the caller wants to change it.
+    /// Returns the object for modification.
     pub(super) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
         self.save(key);
         self.objects.get_mut(key)
     }
 
-    /// The object's entry, if the caller wants to change it.
+    /// Returns the object's entry for modification.
     pub(super) fn entry(&mut self, key: K) -> Entry<'_, K, V> {
         self.save(&key);
         self.objects.entry(key)
@@ -127,7 +122,7 @@ impl<K: Ord + Clone, V: Object<K>> Versioned<K, V> {
         let start = frozen.passed.clone().map_or(Bound::Unbounded, Bound::Excluded);
         let mut live = self.objects.range((start, Bound::Unbounded)).peekable();
 
-        // Merges the map and the saved records by key. An object that an op has removed is only among the saved ones.
+        // Merge the map and the saved records by key. An object that an op has removed is only among the saved ones.
         let mut spent = bytes.len();
         while spent < budget_bytes {
             let saved = frozen.saved.first_key_value().map(|(key, _)| key);
@@ -166,7 +161,7 @@ impl<K: Ord + Clone, V: Object<K>> Versioned<K, V> {
 mod tests {
     use super::*;
 
-    /// An object that contains only the op that made it.
+    /// An object that contains only the op that created it.
     #[derive(Clone, Debug)]
     struct Stamp(u64);
 
@@ -189,7 +184,7 @@ mod tests {
         }
     }
 
-    /// The parts of a snapshot, with one of the changes before each.
+    /// The parts of a snapshot, with one of the changes applied before each.
     fn parts(map: &mut Versioned<u8, Stamp>, changes: &[fn(&mut Versioned<u8, Stamp>)]) -> Vec<Vec<u8>> {
         let mut parts = Vec::new();
         let mut changes = changes.iter();

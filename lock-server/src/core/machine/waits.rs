@@ -1,9 +1,9 @@
-//! Reads the queued acquires of a session, so that its client need not repeat them (L11).
+//! Reads a session's queued acquires, so that its client does not have to repeat them (L11).
 //!
-//! Why it is right: a session joins a queue only with a new request, which changes its window. While
-//! the window stays the same, waits can only end, and that changes their number. So the window and the
-//! number of waits make a version. Ops can run between the pages of a list. An acquire that waits
-//! all that time is listed, and any other change gives a later version.
+//! Why this is correct: a session only joins a queue with a new request, which changes its window. While the window
+//! stays the same, waits can only end, which changes their count. The window and the number of waits therefore serve as
+//! a version. Ops can run between the pages of a list, but an acquire that waits throughout is listed, and any other
+//! change produces a later version.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
 use std::ops::Bound::{Excluded, Unbounded};
@@ -16,7 +16,7 @@ use super::semaphores::PermitState;
 use super::sessions::Session;
 use super::table::Relation;
 
-/// Most locks, and most permits, that one page reads.
+/// Maximum number of locks, and of permits, that one page reads.
 const PAGE_MAX: usize = 512;
 
 impl Machine {
@@ -32,7 +32,7 @@ impl Machine {
     }
 }
 
-/// A version that changes with each of these parts.
+/// A version that changes whenever any of these parts does.
 pub(crate) fn version_of(parts: impl Hash) -> WaitsVersion {
     WaitsVersion(BuildHasherDefault::<DefaultHasher>::default().hash_one(parts))
 }
@@ -43,7 +43,7 @@ pub struct WaitsReader {
     session: SessionId,
     /// The list so far. It covers the requests that arrived before the first page, whose numbers are below `below`.
     waits: SessionWaits,
-    /// Waiting acquires with a name that the session may not acquire.
+    /// Queued acquires for a name that the session may not acquire.
     denied: Vec<RequestNumber>,
     last_lock: Option<LockName>,
     next_permit: RequestNumber,
@@ -67,7 +67,7 @@ impl WaitsReader {
         has_more_locks || has_more_permits
     }
 
-    /// Reads the next waits for locks, by name. Returns whether more follow.
+    /// Reads the next lock waits, by name. Returns whether more follow.
     fn read_locks(&mut self, machine: &Machine, entry: &Session, is_allowed: impl Fn(&LockName) -> bool) -> bool {
         let start = self.last_lock.clone().map_or(Unbounded, Excluded);
         let mut locks = entry.waiting.range((start, Unbounded));
@@ -82,7 +82,7 @@ impl WaitsReader {
         locks.next().is_some()
     }
 
-    /// Reads the next permits by request number, and adds those that wait. Returns whether more follow.
+    /// Reads the next permits by request number, and adds the waiting ones. Returns whether more follow.
     fn read_permits(&mut self, machine: &Machine, is_allowed: impl Fn(&LockName) -> bool) -> bool {
         let Some(owned) = machine.semaphores.of_session(self.session) else { return false };
         if owned.counts.waiting == 0 {
@@ -101,7 +101,8 @@ impl WaitsReader {
         permits.next().is_some()
     }
 
-    /// Notes a waiting acquire. One that is not allowed stays out of the list, so its client repeats it and is refused.
+    /// Records a queued acquire. One that is not allowed is left out of the list, so its client repeats it and is
+    /// rejected.
     fn add(&mut self, acquire: RequestNumber, is_allowed: bool) {
         if is_allowed {
             self.waits.waiting.push(acquire);
@@ -110,7 +111,7 @@ impl WaitsReader {
         }
     }
 
-    /// The list, after the last page. It lacks a lock set if one of its names is not allowed.
+    /// Returns the list after the last page. A lock set is omitted if one of its names is not allowed.
     pub fn finish(mut self) -> SessionWaits {
         self.denied.sort_unstable();
         self.waits.waiting.sort_unstable();

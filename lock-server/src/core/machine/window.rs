@@ -1,20 +1,20 @@
-//! The duplicate window of one session: each request number is executed at most once.
+//! A session's deduplication window, which ensures that each request number is executed at most once.
 //!
-//! The client numbers its requests, and repeats a request until it has the answer. Its floor is the
-//! lowest number without an answer. Outcomes are remembered from the floor to the floor plus the
-//! window, so their number is limited. A request below the floor is refused: its outcome is
-//! forgotten, so the machine cannot know whether it was executed.
+//! The client numbers its requests, and repeats each until it has the answer. Its floor is the lowest unanswered
+//! number. Outcomes are remembered from the floor up to the floor plus the window size, so their number is bounded. A
+//! request below the floor is rejected: its outcome has been forgotten, so the machine cannot know whether it was
+//! executed.
 //!
-//! The outcome of an acquire is not remembered, because it can change: another session's release
-//! turns "queued" into "granted". The lock's entry contains the acquire's number, and a repetition
-//! is answered from there, even if it is below the floor.
+//! The outcome of an acquire is not remembered, because it can change: another session's release turns "queued" into
+//! "granted". The lock's entry contains the acquire's number, and a retry is answered from there, even if it is below
+//! the floor.
 
 use std::collections::BTreeMap;
 
 use lock_protocol::{Outcome, RequestNumber};
 use serde::{Deserialize, Serialize};
 
-/// What is remembered of a request. Append-only, because it is part of snapshots.
+/// What is remembered about a request. Append-only, because it is part of snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Done {
     /// An acquire that was granted or queued. The lock's entry has its current outcome.
@@ -23,8 +23,7 @@ pub(super) enum Done {
     Requeue,
     /// Any other request. Its outcome does not change.
     Outcome(Outcome),
-    /// The cancel has arrived before its request. The request's acquire or requeue must not be
-    /// executed.
+    /// The cancel arrived before its request, whose acquire or requeue must not be executed.
     CancelledAhead,
 }
 
@@ -35,9 +34,9 @@ pub(super) enum Admission {
     New,
     /// Answer it from what is remembered.
     Repeated(Done),
-    /// Refuse it: its number is below the floor.
+    /// Reject it, because its number is below the floor.
     BelowFloor,
-    /// Refuse it: its number is beyond the window.
+    /// Reject it, because its number is beyond the window.
     BeyondWindow,
 }
 
@@ -70,8 +69,8 @@ impl Window {
         }
     }
 
-    /// Decides what to do with a request. A larger window may have admitted a number that is beyond
-    /// the current one. Such a request was executed, and a repetition gets the same answer.
+    /// Decides what to do with a request. A previously larger window may have admitted a number that is beyond the
+    /// current one. Such a request was executed, so a retry gets the same answer.
     pub(super) fn admit(&self, number: RequestNumber, window: u64) -> Admission {
         if number < self.floor {
             return Admission::BelowFloor;

@@ -1,9 +1,8 @@
-//! Translates replies and rejections of the replica into answers to clients.
+//! Translates the replica's replies and rejections into answers for clients.
 //!
-//! Why it is right: an answer says "not executed" only if that is true for every command of the
-//! request.
+//! Why this is correct: an answer only says "not executed" if that is true of every command in the request.
 //!
-//! Texts in replies are [reworded](super::wording) on the way.
+//! Messages in replies are [reworded](super::wording) along the way.
 
 use lock_protocol::reservation::ReservationAnswer;
 use lock_protocol::{
@@ -16,8 +15,8 @@ pub use super::commands::{bounded, command, commands};
 use super::wording::reword;
 use crate::core::machine::Reply;
 
-/// The outcomes of a submission. If a command has no outcome, the whole submission gets an error.
-/// The client repeats the submission, and the machine remembers what it has executed.
+/// The outcomes of a submission. If any command has no outcome, the whole submission fails. The client then resends it,
+/// and the machine remembers what it has already executed.
 ///
 /// # Errors
 /// See [`Refusal`].
@@ -39,7 +38,7 @@ pub fn outcomes(answers: Vec<Result<Vec<u8>, Rejection>>) -> Result<Vec<Outcome>
 /// The answer to an open.
 ///
 /// # Errors
-/// A limit was reached, or the reply belongs to another op.
+/// Fails if a limit was reached, or the reply belongs to another op.
 pub fn opened(bytes: &[u8]) -> Result<Opened, Refusal> {
     match reply(bytes)? {
         Reply::Opened(opened) => Ok(opened),
@@ -52,7 +51,7 @@ pub fn opened(bytes: &[u8]) -> Result<Opened, Refusal> {
 /// The answer to a close.
 ///
 /// # Errors
-/// The op was refused, or the reply belongs to another op.
+/// Fails if the op was rejected, or the reply belongs to another op.
 pub fn closed(bytes: &[u8]) -> Result<(), Refusal> {
     match reply(bytes)? {
         Reply::Closed => Ok(()),
@@ -64,7 +63,7 @@ pub fn closed(bytes: &[u8]) -> Result<(), Refusal> {
 /// The answer to a query.
 ///
 /// # Errors
-/// The reply belongs to another op.
+/// Fails if the reply belongs to another op.
 pub fn answer(bytes: &[u8]) -> Result<QueryAnswer, Refusal> {
     match reply(bytes)? {
         Reply::Answer(answer) => Ok(answer),
@@ -75,7 +74,7 @@ pub fn answer(bytes: &[u8]) -> Result<QueryAnswer, Refusal> {
 /// The answer to a forced release.
 ///
 /// # Errors
-/// A limit was reached, or the reply belongs to another op.
+/// Fails if a limit was reached, or the reply belongs to another op.
 pub fn forced(bytes: &[u8]) -> Result<Vec<ForcedGrant>, Refusal> {
     match reply(bytes)? {
         Reply::Forced(grants) => Ok(grants),
@@ -85,10 +84,10 @@ pub fn forced(bytes: &[u8]) -> Result<Vec<ForcedGrant>, Refusal> {
     }
 }
 
-/// The answer to a published value.
+/// The answer to publishing a value.
 ///
 /// # Errors
-/// The reply belongs to another op.
+/// Fails if the reply belongs to another op.
 pub fn published(bytes: &[u8]) -> Result<Published, Refusal> {
     match reply(bytes)? {
         Reply::Published(Published::LimitReached { limit }) => Ok(Published::LimitReached { limit: reword(limit) }),
@@ -97,10 +96,10 @@ pub fn published(bytes: &[u8]) -> Result<Published, Refusal> {
     }
 }
 
-/// The answer to a new mark.
+/// The answer to setting a mark.
 ///
 /// # Errors
-/// The reply belongs to another op.
+/// Fails if the reply belongs to another op.
 pub fn marked(bytes: &[u8]) -> Result<Marked, Refusal> {
     match reply(bytes)? {
         Reply::Marked(answer) => Ok(reword_marked(answer)),
@@ -115,10 +114,10 @@ fn reword_marked(marked: Marked) -> Marked {
     }
 }
 
-/// The answer to the deletion of a mark.
+/// The answer to deleting a mark.
 ///
 /// # Errors
-/// The reply belongs to another op.
+/// Fails if the reply belongs to another op.
 pub fn deleted_mark(bytes: &[u8]) -> Result<Option<Mark>, Refusal> {
     match reply(bytes)? {
         Reply::DeletedMark(mark) => Ok(mark),
@@ -126,7 +125,7 @@ pub fn deleted_mark(bytes: &[u8]) -> Result<Option<Mark>, Refusal> {
     }
 }
 
-/// The answer to the beginning of a run.
+/// The answer to beginning a run.
 pub(crate) fn begun(bytes: &[u8]) -> Result<Begun, Refusal> {
     match reply(bytes)? {
         Reply::Begun(mut begun) => {
@@ -137,7 +136,7 @@ pub(crate) fn begun(bytes: &[u8]) -> Result<Begun, Refusal> {
     }
 }
 
-/// The answer to the end of a run, or to a nesting.
+/// The answer to ending a run, or to recording a nesting.
 pub(crate) fn recorded(bytes: &[u8]) -> Result<bool, Refusal> {
     match reply(bytes)? {
         Reply::Recorded(is_recorded) => Ok(is_recorded),
@@ -145,7 +144,7 @@ pub(crate) fn recorded(bytes: &[u8]) -> Result<bool, Refusal> {
     }
 }
 
-/// The answer to a deletion by prefix.
+/// The answer to deleting marks by prefix.
 pub(crate) fn deleted_marks(bytes: &[u8]) -> Result<DeletedMarks, Refusal> {
     match reply(bytes)? {
         Reply::DeletedMarks(deleted) => Ok(deleted),
@@ -153,10 +152,10 @@ pub(crate) fn deleted_marks(bytes: &[u8]) -> Result<DeletedMarks, Refusal> {
     }
 }
 
-/// The answer to a call for reservations.
+/// The answer to a reservation call.
 ///
 /// # Errors
-/// The call was refused, or the reply belongs to another op.
+/// Fails if the call was rejected, or the reply belongs to another op.
 pub fn reservation(bytes: &[u8]) -> Result<ReservationAnswer, Refusal> {
     match reply(bytes)? {
         Reply::Reservation(Ok(ReservationAnswer::LimitReached(limit))) => {
@@ -175,10 +174,10 @@ pub(crate) fn evicted(bytes: &[u8]) -> Result<Option<Evicted>, Refusal> {
     }
 }
 
-/// The answer to a report on a recovery.
+/// The answer to a recovery report.
 ///
 /// # Errors
-/// The session has ended, or the reply belongs to another op.
+/// Fails if the session has ended, or the reply belongs to another op.
 pub fn recovery(bytes: &[u8]) -> Result<RecoveryAnswer, Refusal> {
     match reply(bytes)? {
         Reply::Recovery(answer) => Ok(answer),
@@ -197,7 +196,7 @@ pub fn refusal_of(rejection: Rejection) -> Refusal {
     }
 }
 
-/// The refusal by a member that does not serve as primary, for requests that need the primary.
+/// How a member that is not the active primary rejects requests that need the primary.
 pub fn not_serving(member: MemberId, view: Option<&View>) -> Refusal {
     let primary = view.and_then(|view| view.slots.iter().find(|slot| slot.member == view.primary));
     match primary {

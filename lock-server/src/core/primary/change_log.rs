@@ -1,21 +1,19 @@
-//! The latest changes of watched locks, for the clients that watch them (L26).
+//! Recent changes to watched locks, kept for the clients that watch them (L26).
 //!
-//! One log serves all watchers. Each of them fetches what follows its position. So a slow watcher
-//! needs no additional memory and does not delay others. Each prefix has an index of its changes, so the cost of a
-//! fetch does not depend on the changes of other prefixes.
+//! One log serves all watchers, each of which fetches whatever follows its position, so a slow watcher needs no extra
+//! memory and does not delay others. Each prefix has an index of its changes, so the cost of a fetch does not depend on
+//! the changes under other prefixes.
 //!
 //! If the log does not have all changes since a position, the watcher is told so and reads the state again. This
-//! happens in these cases:
+//! happens when:
 //!
 //! - The position is from another primary, or from an earlier term of this one.
-//! - The log has dropped a change of the prefix, because it has more than [`LOG_MAX_BYTES`].
-//! - The prefix was forgotten, because its last watch has ended or no client has fetched its changes
-//!   for [`IDLE_MAX`]. A new watch of the same prefix has another number, because the log lacks the
-//!   changes in between.
+//! - The log has dropped a change for the prefix, because it exceeded [`LOG_MAX_BYTES`].
+//! - The prefix was forgotten, because its last watch ended or no client fetched its changes for [`IDLE_MAX`]. A new
+//!   watch on the same prefix gets a different number, because the log is missing the changes in between.
 //!
-//! Why no change is missed: the watch of a prefix begins in the step in which the client's first
-//! page is read, so the log has every later change. Each answer begins where the previous one
-//! ended.
+//! Why no change is missed: the watch on a prefix begins in the same step that reads the client's first page, so the
+//! log has every later change, and each answer begins where the previous one ended.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -24,28 +22,27 @@ use lock_protocol::{Changes, LockChange, LockEvent, LockName, PermitChanges, Per
 
 use crate::core::prefixes::Prefixes;
 
-/// Most bytes of changes in the log. If there are more, the oldest changes are dropped.
+/// Maximum size of the changes in the log, in bytes. Beyond that, the oldest are dropped.
 const LOG_MAX_BYTES: usize = 64 << 20;
-/// A prefix is forgotten if no client has fetched its changes for this time. Longer than
+/// A prefix is forgotten if no client has fetched its changes for this long. Longer than
 /// [`lock_protocol::WATCH_WAIT_MAX_MS`].
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// Most prefixes that are watched at a time.
+/// Maximum number of prefixes watched at a time.
 pub const PREFIXES_MAX: usize = 40_000;
 /// An answer ends with the change that reaches this size.
 const ANSWER_BYTES: usize = 128 << 10;
 
-/// The log of changes. `N` is a notifier for the watchers of a prefix. Locks and semaphores each
-/// have a log, with changes of the type `E`.
+/// The change log. `N` notifies the watchers of a prefix. Locks and semaphores each have their own log, with changes of
+/// type `E`.
 #[derive(Debug)]
 pub struct ChangeLog<N, E = LockEvent> {
-    /// Number of the next watch. `None` while this member does not serve.
+    /// Number of the next watch. `None` unless this member is the active primary.
     next_watch: Option<u64>,
-    /// Number of the first change in the log. The first change after this member begins to serve
-    /// has number 0.
+    /// Number of the first change in the log. Numbering starts at 0 when this member becomes the active primary.
     first: u64,
     /// Each change, with its share of `bytes`.
     events: VecDeque<(E, usize)>,
-    /// Memory of the changes and of their entries in the indexes.
+    /// Memory used by the changes and their index entries.
     bytes: usize,
     prefixes: Prefixes<Watch<N>>,
     /// See [`ChangeLog::take_ended`].
@@ -56,7 +53,7 @@ pub struct ChangeLog<N, E = LockEvent> {
 #[derive(Debug)]
 struct Watch<N> {
     number: u64,
-    /// The log has all changes of the prefix from this number on.
+    /// The log has all of the prefix's changes from this number on.
     from: u64,
     /// Numbers of the prefix's changes in the log, in order.
     index: VecDeque<u64>,
@@ -66,14 +63,14 @@ struct Watch<N> {
 }
 
 impl<N> Watch<N> {
-    /// Whether the log has all changes of the prefix from this position up to `next`.
+    /// Whether the log has all of the prefix's changes from this position up to `next`.
     fn continues(&self, position: WatchPosition, next: u64) -> bool {
-        // A prefix gets a new watch number in each term, and after it was forgotten. The log may lack the changes since
-        // a position with another number.
+        // A prefix gets a new watch number in each term, and after it has been forgotten. The log may be missing the
+        // changes since a position with a different number.
         self.number == position.watch && (self.from..=next).contains(&position.next)
     }
 
-    /// The log drops its oldest change, which has this number and this prefix.
+    /// Called when the log drops its oldest change, which has this number and this prefix.
     fn on_dropped(&mut self, number: u64) {
         // The change can be older than the watch.
         if self.index.pop_front_if(|first| *first == number).is_some() {
@@ -99,13 +96,13 @@ impl<N, E> Default for ChangeLog<N, E> {
 }
 
 impl<N: Clone, E: Logged> ChangeLog<N, E> {
-    /// This member begins to serve. Its watches are numbered from `first_watch`. No other term of
-    /// any member may use these numbers, so the caller chooses a random one.
+    /// Called when this member becomes the active primary. Its watches are numbered from `first_watch`. No other term
+    /// of any member may use these numbers, so the caller picks a random one.
     pub fn begin(&mut self, first_watch: u64) {
         *self = ChangeLog { next_watch: Some(first_watch), ..ChangeLog::default() };
     }
 
-    /// This member stops serving. Returns the notifiers of all watchers.
+    /// Called when this member stops being the active primary. Returns the notifiers of all watchers.
     pub fn end(&mut self) -> Vec<N> {
         let ended = std::mem::take(self);
         ended.prefixes.iter().map(|(_, watch)| watch.notifier.clone()).collect()
@@ -115,8 +112,8 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
         self.first + self.events.len() as u64
     }
 
-    /// Begins the watch of a prefix, or joins an existing one. Returns the position of the next
-    /// change. `None` if too many prefixes are watched, or if this member does not serve.
+    /// Starts watching a prefix, or joins an existing watch. Returns the position of the next change, or `None` if too
+    /// many prefixes are watched or this member is not the active primary.
     pub fn watch(&mut self, prefix: &str, now: Duration, notifier: impl FnOnce() -> N) -> Option<WatchPosition> {
         let next = self.next();
         let number = self.next_watch?;
@@ -153,7 +150,7 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
         }
     }
 
-    /// Takes the prefixes that [`ChangeLog::unwatch`] has deleted, and that are not watched again.
+    /// Takes the prefixes that [`ChangeLog::unwatch`] has deleted and that have not been watched again since.
     pub(crate) fn take_ended(&mut self) -> Vec<String> {
         std::mem::take(&mut self.ended).into_iter().filter(|prefix| !self.is_watched(prefix)).collect()
     }
@@ -203,7 +200,7 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
         is_current.then(|| watch.notifier.clone())
     }
 
-    /// Returns the changes of a prefix from a position on, or [`Logged::LOST`] if the log may lack some of them.
+    /// Returns a prefix's changes from a position on, or [`Logged::LOST`] if the log may be missing some.
     pub fn fetch(&mut self, prefix: &str, position: WatchPosition, now: Duration) -> E::Answer {
         let mut next = self.next();
         let Some(watch) = self.prefixes.get_mut(prefix) else { return E::LOST };
@@ -233,11 +230,11 @@ pub trait Logged: Clone {
     type Answer: PartialEq;
     /// The answer if changes are missing.
     const LOST: Self::Answer;
-    /// The answer with these changes.
+    /// Builds the answer that contains these changes.
     fn next(events: Vec<Self>, position: WatchPosition) -> Self::Answer;
     /// Name of the lock or semaphore.
     fn name(&self) -> &LockName;
-    /// Approximate memory of the change.
+    /// Approximate memory used by the change.
     fn size_bytes(&self) -> usize;
 }
 

@@ -1,4 +1,4 @@
-//! Encodes the requests of clients as commands for the replica.
+//! Encodes client requests as commands for the replica.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::core::machine::Op;
 /// Checks that a submission is not too large.
 ///
 /// # Errors
-/// It has too many requests.
+/// Fails if it has too many requests.
 pub fn bounded(submission: &Submission) -> Result<(), Refusal> {
     match submission.requests.len() <= SUBMISSION_MAX_REQUESTS {
         true => Ok(()),
@@ -23,22 +23,23 @@ pub fn bounded(submission: &Submission) -> Result<(), Refusal> {
 /// The commands of a submission, in order.
 ///
 /// # Errors
-/// It has too many requests.
+/// Fails if it has too many requests.
 pub fn commands(submission: Submission) -> Result<Vec<Vec<u8>>, Refusal> {
     bounded(&submission)?;
     let Submission { session, floor, requests } = submission;
     Ok(requests.into_iter().map(|request| Op::Request { session, floor, request }.encode()).collect())
 }
 
-/// The transfers and claims of a submission.
+/// The transfers and claims in a submission.
 #[derive(Debug, Default)]
 pub struct Tickets(BTreeMap<RequestNumber, TicketUse>);
 
 impl Tickets {
-    /// Pairs the uses of tickets with their requests.
+    /// Pairs each ticket use with its request.
     ///
     /// # Errors
-    /// A use has no request of its own with the right command. Without this check, a transfer could free its lock.
+    /// Fails if a use has no request of its own with the right command. Without this check, a transfer could free its
+    /// lock.
     pub fn new(requests: &[Request], uses: &[(RequestNumber, TicketUse)]) -> Result<Tickets, Refusal> {
         let fits = |(number, ticket): &&(RequestNumber, TicketUse)| {
             let command = requests.iter().find(|request| request.number == *number).map(|request| &request.command);
@@ -58,7 +59,7 @@ impl Tickets {
         }
     }
 
-    /// The op of a transfer or claim, which has only the hash of the secret. `None` for any other request.
+    /// The op for a transfer or claim, which contains only the hash of the secret. `None` for any other request.
     pub fn op(&self, session: SessionId, floor: RequestNumber, request: &Request, quota: Option<u64>) -> Option<Op> {
         match (*self.0.get(&request.number)?, request.clone()) {
             (TicketUse::Transfer { secret, within_ms }, request) => {
@@ -72,15 +73,15 @@ impl Tickets {
     }
 }
 
-/// The op as a command.
+/// Encodes the op as a command.
 ///
 /// # Errors
-/// It is too large.
+/// Fails if it is too large.
 pub fn command(op: &Op) -> Result<Vec<u8>, Refusal> {
     within_limit(op.encode())
 }
 
-/// Refuses an encoded op that is too large.
+/// Rejects an encoded op that is too large.
 pub(crate) fn within_limit(command: Vec<u8>) -> Result<Vec<u8>, Refusal> {
     match command.len() <= COMMAND_MAX_BYTES {
         true => Ok(command),

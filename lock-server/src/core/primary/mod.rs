@@ -1,9 +1,9 @@
-//! The decisions of a primary besides executing ops: when to tick service time, what to tell
-//! clients, and how to answer them.
+//! What a primary decides besides executing ops: when to tick service time, what to tell clients, and how to answer
+//! them.
 //!
-//! Each part is plain data that takes events and returns what has to be done. It has no clock,
-//! thread, socket or mutex. Its driver passes the time, as a [`std::time::Duration`] since an
-//! arbitrary start. The drivers are threads and tasks of the server, or a simulator.
+//! Each part is a plain struct that takes events and returns what has to be done, without clocks, threads, sockets or
+//! mutexes. Its driver passes in the time as a [`std::time::Duration`] since an arbitrary start. The drivers are the
+//! server's threads and tasks, or a simulator.
 //!
 //! ```text
 //!   keep-alives, clock ─▶ Ticker ───▶ tick ops, answers
@@ -16,12 +16,12 @@
 //!   replies, rejections ▶ answers ──▶ clients
 //! ```
 //!
-//! Everything that these parts remember can be lost at any time. That costs time, and nothing else.
+//! Everything that these parts remember can be lost at any moment, which only costs time.
 //!
-//! **Sweeps** need no part of their own. While this member serves and
+//! **Sweeps** need no part of their own. While this member is the active primary and
 //! [`needs_sweep`](crate::core::machine::Machine::needs_sweep) is true, one
-//! [`Op::Sweep`](crate::core::machine::Op::Sweep) is under way. If it is rejected, it is submitted
-//! again after [`SWEEP_PAUSE`].
+//! [`Op::Sweep`](crate::core::machine::Op::Sweep) is in flight. If it is rejected, it is resubmitted after
+//! [`SWEEP_PAUSE`].
 
 pub mod answers;
 mod change_log;
@@ -47,15 +47,15 @@ pub use revoker::{Action, Revoker, RevokerEvent, Wanted, pages};
 pub(crate) use ticker::FEW_NOTICES;
 pub use ticker::{Renewal, Renewals, Ticker, notices_of, within_one_answer};
 
-/// Pause before a rejected sweep is submitted again.
+/// Pause before a rejected sweep is resubmitted.
 pub const SWEEP_PAUSE: Duration = Duration::from_millis(20);
-/// Timeout of a call to a client. During the call, the client only receives the notices. It acts on
-/// them later. With a longer round trip the notices still arrive, and are only repeated.
+/// Timeout of a call to a client. During the call, the client only receives the notices, and acts on them later. If the
+/// round trip takes longer, the notices still arrive and are merely repeated.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// If the end of a call is not reported within this time, the call counts as failed.
+/// A call counts as failed if its completion is not reported within this time.
 const CALL_LOST: Duration = CALL_TIMEOUT.saturating_add(Duration::from_millis(250));
 
-/// A call to a client. The driver reports its end with its number.
+/// A call to a client. The driver reports its completion by number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
     /// The session to call.
@@ -69,7 +69,7 @@ pub struct Call {
 /// Effects, sorted for [`Revoker`] and [`Retryer`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct News {
-    /// New revokes, and whether the holder already knows from its grant that others wait.
+    /// New revokes, each with whether the holder already knows from its grant that others are waiting.
     pub revokes: Vec<(Revoke, bool)>,
     /// Widely held locks that have to be given up, with the number of holders.
     pub widely_held: Vec<(LockName, usize)>,
@@ -77,11 +77,11 @@ pub struct News {
     pub has_lost: bool,
     /// Queued acquires that were granted.
     pub grants: Vec<(SessionId, Notice)>,
-    /// Locks that were taken by force, and recoveries that were assigned.
+    /// Notices of forced releases and recovery assignments.
     pub notices: Vec<(SessionId, Notice)>,
 }
 
-/// Sorts effects by kind, and keeps their order.
+/// Sorts effects by kind, preserving their order.
 pub fn news(effects: Vec<Effect>) -> News {
     let mut news = News::default();
     for effect in effects {

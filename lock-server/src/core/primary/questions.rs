@@ -1,13 +1,13 @@
-//! The questions to the holders on one connection, each of which asks whether a lock is in use (L45).
+//! Questions to the holders on one connection, each asking whether a lock is in use (L45).
 //!
 //! # Invariant
 //!
-//! An asker hears "yes" only from an answer that the holder gave after the asker had asked. That holds because each
-//! question is new, has one asker, and counts as answered only after it was sent.
+//! An asker only hears "yes" from an answer that the holder gave after the question was asked. This holds because each
+//! question is new, has a single asker, and can only be answered after it was sent.
 
 use lock_protocol::{LockName, Mode, QUESTIONS_MAX, Question, SessionId};
 
-/// The open questions of one connection. `A` stands for an asker, and is dropped if the answer is no.
+/// The open questions on one connection. `A` represents an asker, and is dropped if the answer is no.
 #[derive(Debug)]
 pub struct Questions<A> {
     last_number: u64,
@@ -22,7 +22,7 @@ impl<A> Default for Questions<A> {
 }
 
 impl<A> Questions<A> {
-    /// Adds a question. If the client is [`QUESTIONS_MAX`] behind, the answer is no.
+    /// Adds a question. If the client is already [`QUESTIONS_MAX`] questions behind, the answer is no.
     pub fn ask(&mut self, session: SessionId, name: LockName, mode: Mode, asker: A) {
         if self.unsent.len() + self.sent.len() < QUESTIONS_MAX {
             self.last_number += 1;
@@ -45,9 +45,9 @@ impl<A> Questions<A> {
         questions
     }
 
-    /// Ends all questions that were sent, and returns the askers of those with these numbers.
+    /// Resolves all questions that were sent, and returns the askers of those with these numbers.
     pub fn on_answers(&mut self, in_use: &[u64]) -> Vec<A> {
-        // A longer list has numbers of no open question, and must not cost time.
+        // Any numbers beyond this limit cannot belong to open questions, and must not cost time.
         let in_use = &in_use[..in_use.len().min(QUESTIONS_MAX)];
         self.sent.drain(..).filter(|(number, _)| in_use.contains(number)).map(|(_, asker)| asker).collect()
     }

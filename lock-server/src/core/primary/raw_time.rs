@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// A reading in ns since an arbitrary start. Compare it only with readings of the same process.
+/// A reading in ns since an arbitrary start. Only comparable with readings from the same process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RawTime(u64);
 

@@ -1,10 +1,10 @@
 //! The retryer: tells clients that a queued acquire was granted.
 //!
-//! Why it is right: a grant is part of the state, whether or not its client knows of it. The client
-//! checks the acquires that it waits for, with each renewal and when it connects (L11). So a
-//! notice only saves time. The retryer repeats it until the client acknowledges it, for a limited
-//! time. It drops notices that are too old or too many, and all notices when this member stops
-//! serving. The name is from the yfs labs, in which the server told a client to retry.
+//! Why this is safe: a grant is part of the state, whether or not its client knows about it. The client checks its
+//! queued acquires with each renewal and whenever it connects (L11), so a notice only saves time. The retryer repeats a
+//! notice for a limited time, until the client acknowledges it. It drops notices when they are too old or too many, and
+//! drops them all when this member stops being the active primary. The name comes from the yfs labs, where the server
+//! told a client to retry.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -14,24 +14,23 @@ use lock_protocol::{NOTICES_MAX, Notice, SessionId};
 
 use super::{CALL_LOST, Call};
 
-/// Time until a failed call is repeated. It begins with the shorter time and doubles up to the
-/// longer one.
+/// Delay before a failed call is retried. It starts at the lower bound and doubles up to the upper one.
 const REPEAT: RangeInclusive<Duration> = Duration::from_millis(250)..=Duration::from_secs(2);
 /// Lifetime of a notice. After that, the client learns of the grant through its next renewal.
 const NOTICE_MAX_AGE: Duration = Duration::from_secs(15);
-/// Most notices that wait to be acknowledged, over all sessions. Further ones are dropped.
+/// Maximum number of unacknowledged notices across all sessions. Further ones are dropped.
 const WAITING_MAX: usize = 100_000;
 
 /// An event for the retryer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RetryerEvent {
-    /// This member stops serving. The clients ask the next primary.
+    /// This member is no longer the active primary. The clients will ask the next one.
     Stopped,
     /// Queued acquires were granted; see [`super::news`].
     Granted(Vec<(SessionId, Notice)>),
     /// A connection has attached the session.
     Connected(SessionId),
-    /// A call has ended.
+    /// A call has completed.
     Ended {
         /// The session that was called.
         session: SessionId,
@@ -47,15 +46,15 @@ pub enum RetryerEvent {
 pub struct Retryer {
     granted: BTreeMap<SessionId, Granted>,
     schedule: BTreeSet<(Duration, SessionId)>,
-    /// Notices of all sessions.
+    /// Number of notices across all sessions.
     waiting: usize,
     last_call: u64,
 }
 
-/// The notices of a session; never empty.
+/// A session's notices. Never empty.
 #[derive(Debug)]
 struct Granted {
-    /// Each notice, and when it is dropped. The oldest is first.
+    /// Each notice and when it will be dropped, oldest first.
     notices: VecDeque<(Notice, Duration)>,
     flight: Option<Flight>,
     /// The session's time in `schedule`.
@@ -63,7 +62,7 @@ struct Granted {
     wait: Duration,
 }
 
-/// The call under way.
+/// The call in flight.
 #[derive(Clone, Copy, Debug)]
 struct Flight {
     number: u64,
@@ -74,7 +73,7 @@ struct Flight {
 }
 
 impl Retryer {
-    /// Takes an event.
+    /// Handles an event.
     pub fn on_event(&mut self, now: Duration, event: RetryerEvent) {
         match event {
             RetryerEvent::Stopped => *self = Retryer { last_call: self.last_call, ..Retryer::default() },
@@ -85,7 +84,7 @@ impl Retryer {
             }
             RetryerEvent::Connected(session) => {
                 if let Some(granted) = self.granted.get_mut(&session) {
-                    // A call under way uses the old connection, so its end does not matter.
+                    // A call in flight uses the old connection, so its result does not matter.
                     granted.flight = None;
                     granted.wait = *REPEAT.start();
                     self.plan(session, now);
@@ -95,8 +94,8 @@ impl Retryer {
         }
     }
 
-    /// The next call to make. Call this method until it returns `None`. Report the end of each call
-    /// as [`RetryerEvent::Ended`], or call [`Retryer::not_connected`] at once.
+    /// Returns the next call to make. Call this until it returns `None`. For each call, either report its completion as
+    /// [`RetryerEvent::Ended`], or call [`Retryer::not_connected`] immediately.
     pub fn next_call(&mut self, now: Duration) -> Option<Call> {
         while let Some(&(_, session)) = self.schedule.first().filter(|(at, _)| *at <= now) {
             if let Some(call) = self.attend(now, session) {
@@ -111,7 +110,7 @@ impl Retryer {
         self.schedule.first().map(|(at, _)| *at)
     }
 
-    /// The session has no connection. The call is repeated later, or when it connects.
+    /// Reports that the session has no connection. The call is retried later, or when it connects.
     pub fn not_connected(&mut self, now: Duration, session: SessionId) {
         self.failed(now, session);
     }
@@ -148,12 +147,12 @@ impl Retryer {
         let count = flight.count.min(granted.notices.len());
         granted.notices.drain(..count);
         self.waiting -= count;
-        // Notices that arrived meanwhile are sent at once.
+        // Notices that arrived in the meantime are sent immediately.
         self.plan(session, now);
         self.forget_if_empty(session);
     }
 
-    /// Plans the next attempt. The wait doubles with each failure.
+    /// Schedules the next attempt. The delay doubles with each failure.
     fn failed(&mut self, now: Duration, session: SessionId) {
         let Some(granted) = self.granted.get_mut(&session) else { return };
         granted.flight = None;
@@ -162,8 +161,7 @@ impl Retryer {
         self.plan(session, at);
     }
 
-    /// Drops old notices, and calls the client if no call is under way. Moves the session to a
-    /// later time in the schedule, or removes it.
+    /// Drops old notices, and calls the client unless a call is in flight. Then reschedules or removes the session.
     fn attend(&mut self, now: Duration, session: SessionId) -> Option<Call> {
         let granted = self.granted.get_mut(&session)?;
         if let Some(flight) = granted.flight {

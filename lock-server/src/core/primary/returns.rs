@@ -1,49 +1,52 @@
-//! Slows service time while many clients return to a new primary (L8).
+//! Slows service time while many clients reconnect to a new primary (L8).
 //!
-//! Thousands of clients can need longer than their lease to connect again. Their sessions must not expire in that
-//! time, and a dead holder must not block others for long. Invariants:
+//! Thousands of clients can take longer than their lease to reconnect. Their sessions must not expire in the meantime,
+//! but a dead holder must not block others for long either. Invariants:
 //!
-//! - **A tick counts at most its elapsed time.** So no lease becomes shorter (L4).
-//! - **A tick counts at least an eighth of it.** So any number of failovers makes a lease at most eight times as long.
+//! - **A tick counts at most its elapsed time**, so no lease becomes shorter (L4).
+//! - **A tick counts at least an eighth of it**, so any number of failovers makes a lease at most eight times as long.
 //!   This needs no state that outlives a primary.
-//! - **Only the first two minutes of a view can slow the time.** In that period, many or slow handshakes can keep it
-//!   slow, because a caller is anonymous until its handshake. That delays the expiry of a dead holder, which is safe.
+//! - **Time can only be slowed during the first two minutes of a view.** In that period, many or slow handshakes can
+//!   keep it slow, because a caller is anonymous until its handshake. That delays the expiry of a dead holder, which is
+//!   safe.
 //!
-//! Two signs show that further clients are on their way: many have just returned, or the TLS handshakes have a
-//! backlog. The second sign covers a primary or clients that lack CPU time, so that only a few return per second.
+//! Two signs show that more clients are on their way: many have just reconnected, or there is a backlog of TLS
+//! handshakes. The second covers a primary or clients that are short of CPU time, so that only a few reconnect per
+//! second.
 
 use std::time::Duration;
 
-/// Slow time that one return causes. So the time stays slow while at least 100 clients return per second.
+/// How long each reconnect slows the clock. Time therefore stays slow while at least 100 clients reconnect per second.
 const SLOW_EACH: Duration = Duration::from_millis(10);
-/// Longest slow time after the last return or backlog. It bridges pauses between groups of clients.
+/// Maximum slow time after the last reconnect or backlog. It bridges the pauses between groups of clients.
 const SLOW_MAX: Duration = Duration::from_secs(4);
-/// Later connections of a view are not part of its failover.
+/// Connections made later in a view are not part of its failover.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(120);
-/// Slow time counts as its length divided by this number.
+/// Factor by which service time is slowed.
 const SLOWDOWN: u32 = 8;
 
-/// The returns to this member.
+/// Tracks clients reconnecting to this member.
 #[derive(Debug, Default)]
 pub(super) struct Returns {
     /// Elapsed time of the ticks in this view.
     view_age: Duration,
-    /// Real time for which service time stays slow.
+    /// How much longer service time stays slow, in real time.
     slow: Duration,
 }
 
 impl Returns {
-    /// The member begins to serve a view. Slow time continues, because a view change may keep the primary.
+    /// Called when the member starts serving a view. Slow time carries over, because a view change may keep the same
+    /// primary.
     pub(super) fn begin_view(&mut self) {
         self.view_age = Duration::ZERO;
     }
 
-    /// A connection has brought back sessions.
+    /// Called when a connection brings back existing sessions.
     pub(super) fn on_return(&mut self) {
         self.slow_down(SLOW_EACH);
     }
 
-    /// A handshake has been queued or running for unusually long.
+    /// Called when a handshake has been queued or running for unusually long.
     pub(super) fn on_backlog(&mut self) {
         self.slow_down(SLOW_MAX);
     }
@@ -54,7 +57,7 @@ impl Returns {
         }
     }
 
-    /// Returns the service time for the elapsed time of a tick.
+    /// Converts a tick's elapsed time to service time.
     pub(super) fn service_time(&mut self, elapsed: Duration) -> Duration {
         self.view_age = self.view_age.saturating_add(elapsed);
         let slow = self.slow.min(elapsed);
@@ -69,7 +72,7 @@ mod tests {
     use crate::core::machine::Op;
     use crate::core::primary::{RawTime, Ticker};
 
-    /// Service time in ms in ticks of 1 s, with this number of returns in each of the first `seconds`.
+    /// Service time in ms after `ticks` 1 s ticks, with this many reconnects in each of the first `seconds`.
     fn with_returns(ticks: u64, seconds: u64, returns_each: usize) -> u64 {
         service_ms(ticks, |ticker, second| {
             if second <= seconds {
@@ -78,7 +81,7 @@ mod tests {
         })
     }
 
-    /// The same with a backlog of handshakes, and no return.
+    /// The same with a handshake backlog and no reconnects.
     fn with_backlog(ticks: u64, seconds: u64) -> u64 {
         service_ms(ticks, |ticker, second| {
             if second <= seconds {

@@ -1,15 +1,13 @@
-//! The revoker: tells sessions that others wait for their locks, that an operator has taken a lock,
-//! and which dead sessions they have to recover. It repeats each notice until an op makes it
-//! obsolete.
+//! The revoker: tells sessions that others are waiting for their locks, that an operator has forcibly released a lock,
+//! and which dead sessions they must recover. It repeats each notice until an op makes it obsolete.
 //!
-//! Why it is right: the revoker can lose all that it knows without harm. It remembers which
-//! sessions had notices, and when to look at them again. Each time it looks at a session, it
-//! derives the notices from the machine's state. New revokes are sent at once, without such a look.
-//! An obsolete revoke does no harm, because it names its grant. If an event, a call or a connection
-//! is lost, the next look corrects it. At most one call to each client is under way.
+//! Why this is safe: the revoker can lose everything it knows without harm. It only remembers which sessions had
+//! notices and when to look at them again, and each look derives the notices from the machine's state. New revokes are
+//! sent immediately, without a look. An obsolete revoke does no harm, because it identifies its grant. If an event, a
+//! call or a connection is lost, the next look makes up for it. At most one call per client is in flight.
 //!
-//! The revoker reads the machine in two ways, each in pages. A *look* reads the notices of some sessions. To *derive*
-//! is to read the revokes of all sessions, which finds the sessions that need a look.
+//! The revoker reads the machine in two ways, both paged. A *look* reads the notices of some sessions. To *derive* is
+//! to read the revokes of all sessions, which finds the sessions that need a look.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -20,58 +18,55 @@ use lock_protocol::{LockName, NOTICES_MAX, Notice, SessionId};
 use super::{CALL_LOST, Call};
 use crate::core::machine::{Machine, Revoke};
 
-/// Time until a revoke is repeated. It begins with the shorter time and doubles up to the longer
-/// one.
+/// Delay before a revoke is repeated. It starts at the lower bound and doubles up to the upper one.
 const REPEAT: RangeInclusive<Duration> = Duration::from_millis(250)..=Duration::from_secs(2);
-/// Time between two pages of a session's revokes.
+/// Delay between two pages of a session's revokes.
 const NEXT_PAGE: Duration = Duration::from_millis(10);
-/// Most new notices that are stored for a session while a call to it is under way. The next look
-/// finds the others.
+/// Maximum number of new notices buffered for a session while a call to it is in flight. The next look finds the rest.
 const FRESH_MAX: usize = 4 * NOTICES_MAX;
-/// Most sessions that one visit to the replica thread looks at. This takes at most some ms of its
-/// time.
+/// Maximum number of sessions looked at in one visit to the replica thread, which then takes at most a few ms.
 const LOOK_MAX_SESSIONS: usize = 16;
-/// Most revokes that one visit to the replica thread derives.
+/// Maximum number of revokes derived in one visit to the replica thread.
 const DERIVE_MAX: usize = 1024;
-/// The position from which all revokes are derived. No revoke precedes it.
+/// The starting position for deriving all revokes. No revoke precedes it.
 const FIRST_PAGE: Option<(SessionId, LockName)> = None;
 
 /// An event for the revoker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RevokerEvent {
-    /// This member begins to serve: all revokes have to be derived.
+    /// This member has become the active primary, so all revokes must be derived.
     Serving,
-    /// This member stops serving.
+    /// This member is no longer the active primary.
     Stopped,
-    /// New revokes, and whether the holder already knows from its grant that others wait; see
+    /// New revokes, each with whether the holder already knows from its grant that others are waiting; see
     /// [`super::news`].
     Revokes(Vec<(Revoke, bool)>),
     /// Widely held locks that have to be given up; see [`super::news`].
     WidelyHeld(Vec<LockName>),
-    /// Locks taken by force, and recoveries; see [`super::news`].
+    /// Forced releases and recoveries; see [`super::news`].
     Notices(Vec<(SessionId, Notice)>),
-    /// Events were lost: all revokes have to be derived.
+    /// Events were lost, so all revokes must be derived.
     Lost,
     /// A connection has attached the session.
     Connected(SessionId),
-    /// The call with this number to this session has ended.
+    /// The call with this number to this session has completed.
     Ended(SessionId, u64),
 }
 
 /// What the driver has to do for the revoker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// End all waits for notices, so that the clients look for the primary.
+    /// Wake all clients that are waiting for notices, so that they look for the primary.
     WakeClients,
-    /// Call the client. Report the end as [`RevokerEvent::Ended`], or call
-    /// [`Revoker::not_connected`] at once.
+    /// Call the client, and either report the completion as [`RevokerEvent::Ended`] or call [`Revoker::not_connected`]
+    /// immediately.
     Call(Call),
     /// Call [`Machine::outstanding_revokes`] with these arguments, and then [`Revoker::derived`]
     /// before anything else.
     Derive {
         /// The last revoke of the previous page.
         after: Option<(SessionId, LockName)>,
-        /// The largest number of revokes.
+        /// Maximum number of revokes to return.
         limit: usize,
     },
     /// Call [`pages`], and then [`Revoker::looked`] before anything else.
@@ -96,11 +91,11 @@ pub struct Revoker {
     touched: BTreeSet<SessionId>,
     /// Calls to make, each with a page of notices.
     calls: VecDeque<Call>,
-    /// Present while all revokes are derived. Contains the last revoke that was found, or [`FIRST_PAGE`].
+    /// Set while all revokes are being derived. Holds the last revoke found, or [`FIRST_PAGE`].
     deriving: Option<Option<(SessionId, LockName)>>,
-    /// Whether events were lost meanwhile, so that all revokes have to be derived once more.
+    /// Whether events were lost in the meantime, so that all revokes must be derived once more.
     derives_again: bool,
-    /// Widely held locks whose holders have to be told, with the last holder that has been told.
+    /// Widely held locks whose holders must be notified, each with the last holder notified so far.
     widely_held: BTreeMap<LockName, SessionId>,
     must_wake_clients: bool,
     last_call: u64,
@@ -109,14 +104,14 @@ pub struct Revoker {
 /// A session with notices.
 #[derive(Debug)]
 struct Asked {
-    /// Notices that were not sent yet.
+    /// Notices that have not been sent yet.
     fresh: Vec<Notice>,
     /// The session's time in `schedule`.
     look_at: Duration,
     wait: Duration,
     /// The last name of the previous page. `None` if the next page is the first one.
     after: Option<LockName>,
-    /// The number of the call under way, and when it counts as lost.
+    /// The number of the call in flight, and when it counts as lost.
     flight: Option<(u64, Duration)>,
 }
 
@@ -125,28 +120,28 @@ impl Revoker {
     pub fn on_event(&mut self, now: Duration, event: RevokerEvent) {
         match event {
             RevokerEvent::Serving => self.derive_all(),
-            // Finishes the current round first. If each lost event began a new round, a client that
-            // causes many of them could keep the last revokes from being found.
+            // Finish the current round first. If every lost event started a new round, a client that causes many of
+            // them could keep the last revokes from ever being found.
             RevokerEvent::Lost if self.deriving.is_some() => self.derives_again = true,
             RevokerEvent::Lost => self.deriving = Some(FIRST_PAGE),
-            // The numbers of calls continue, so that the late end of an old call cannot match a new one.
+            // Call numbers are not reset, so that the late completion of an old call cannot match a new one.
             RevokerEvent::Stopped => {
                 *self = Revoker { must_wake_clients: true, last_call: self.last_call, ..Revoker::default() };
             }
             RevokerEvent::Revokes(revokes) => {
                 for (revoke, told_by_grant) in revokes {
                     let session = revoke.session;
-                    // A holder that knows of the waiters from its grant releases the lock by itself. It still needs a
-                    // look, which sends the revoke later if the lock stays held.
+                    // A holder that learned about the waiters from its grant releases the lock on its own. It still
+                    // needs a look, which sends the revoke later if the lock stays held.
                     let notice = if told_by_grant { None } else { Some(revoke.into()) };
                     self.on_notice(now, session, notice);
                 }
             }
-            // If the revoker is already telling the holders of this lock, it continues with the
-            // next holder. Those that have been told release the lock in any case.
+            // If the revoker is already notifying this lock's holders, it continues with the next one. Those already
+            // notified will release the lock anyway.
             RevokerEvent::WidelyHeld(names) => {
                 for name in names {
-                    // No session has the id 0, so a new entry begins with the first holder.
+                    // No session has id 0, so a new entry starts at the first holder.
                     self.widely_held.entry(name).or_insert(SessionId(0));
                 }
             }
@@ -160,9 +155,9 @@ impl Revoker {
         }
     }
 
-    /// Allows the next call to the session, with the notices that have arrived meanwhile.
+    /// Allows the next call to the session, with any notices that have arrived in the meantime.
     fn on_call_ended(&mut self, session: SessionId, number: u64) {
-        // If this call has counted as lost, a later one can be under way.
+        // If this call was given up as lost, a later one may be in flight.
         if let Some(asked) = self.asked.get_mut(&session)
             && asked.flight.is_some_and(|(under_way, _)| under_way == number)
         {
@@ -171,7 +166,7 @@ impl Revoker {
         self.touched.insert(session);
     }
 
-    /// The next thing to do. To be called until it returns `None`.
+    /// Returns the next thing to do. Call this until it returns `None`.
     pub fn next_action(&mut self, now: Duration) -> Option<Action> {
         if self.must_wake_clients {
             self.must_wake_clients = false;
@@ -191,7 +186,7 @@ impl Revoker {
             return Some(Action::Derive { after: Some((*last, name.clone())), limit: DERIVE_MAX });
         }
 
-        // The planned looks, which repeat notices, come after all new work.
+        // Scheduled looks, which repeat notices, come after all new work.
         let wanted = self.due_looks(now);
         if wanted.is_empty() { None } else { Some(Action::Look(wanted)) }
     }
@@ -206,8 +201,7 @@ impl Revoker {
         wanted.collect()
     }
 
-    /// The next [`Action::Call`] with notices that were not sent yet. It needs no look at the
-    /// machine.
+    /// The next [`Action::Call`] with unsent notices. It does not need a look at the machine.
     fn next_fresh_call(&mut self, now: Duration) -> Option<Call> {
         while let Some(session) = self.touched.pop_first() {
             if let Some(call) = self.fresh(now, session) {
@@ -222,7 +216,7 @@ impl Revoker {
         self.schedule.first().map(|(at, _)| *at)
     }
 
-    /// The session has no connection. The notices are sent when it connects.
+    /// Reports that the session has no connection. The notices are sent when it connects.
     pub fn not_connected(&mut self, session: SessionId) {
         if let Some(asked) = self.asked.get_mut(&session) {
             asked.flight = None;
@@ -230,9 +224,8 @@ impl Revoker {
         }
     }
 
-    /// The answer to [`Action::Derive`]. `None` if the replica thread was too busy. Then some
-    /// sessions are not found. They get their notices when they connect, and with their
-    /// keep-alives.
+    /// Takes the result of [`Action::Derive`], which is `None` if the replica thread was too busy. Some sessions are
+    /// then missed, but they get their notices when they connect, and with their keep-alives.
     pub fn derived(&mut self, now: Duration, revokes: Option<Vec<Revoke>>) {
         let revokes = revokes.unwrap_or_default();
         let is_last = revokes.len() < DERIVE_MAX;
@@ -254,8 +247,8 @@ impl Revoker {
         }
     }
 
-    /// Tells the holders of the widely held lock for which revokes were derived. The page can also
-    /// contain holders of other locks.
+    /// Notifies the holders of the widely held lock whose revokes were derived. The page can also contain holders of
+    /// other locks.
     fn widely_held_derived(&mut self, now: Duration, revokes: Vec<Revoke>, is_last: bool) {
         let Some((lock, _)) = self.widely_held.pop_first() else { return };
         if let Some(last) = revokes.last().filter(|last| !is_last && last.name == lock) {
@@ -267,8 +260,7 @@ impl Revoker {
         }
     }
 
-    /// The answer to [`Action::Look`], with a page for each session. `None` if the replica thread
-    /// was too busy.
+    /// Takes the result of [`Action::Look`]: a page for each session, or `None` if the replica thread was too busy.
     pub fn looked(&mut self, now: Duration, wanted: Vec<Wanted>, pages: Option<Vec<Vec<Notice>>>) {
         let Some(pages) = pages else {
             for Wanted { session, .. } in wanted {
@@ -281,11 +273,11 @@ impl Revoker {
         }
     }
 
-    /// Plans to look at a session that has a notice. If `notice` is given, it is also sent at once.
+    /// Schedules a look at a session that has a notice. If `notice` is given, it is also sent immediately.
     fn on_notice(&mut self, now: Duration, session: SessionId, notice: Option<Notice>) {
         self.touched.insert(session);
 
-        // A new notice must not delay a look that is already planned.
+        // A new notice must not delay a look that is already scheduled.
         let at = now + *REPEAT.start();
         let at = self.asked.get(&session).map_or(at, |asked| asked.look_at.min(at));
         self.look_at(session, at);
@@ -299,7 +291,7 @@ impl Revoker {
         }
     }
 
-    /// Plans to look at the session at this time instead of the time planned before.
+    /// Reschedules the look at the session to this time.
     fn look_at(&mut self, session: SessionId, at: Duration) {
         let new = || Asked { fresh: Vec::new(), look_at: at, wait: *REPEAT.start(), after: None, flight: None };
         let asked = self.asked.entry(session).or_insert_with(new);
@@ -308,7 +300,7 @@ impl Revoker {
         self.schedule.insert((at, session));
     }
 
-    /// Begins to derive all revokes. Each session that has one is looked at as soon as it is found.
+    /// Starts deriving all revokes. Each session that has one is looked at as soon as it is found.
     fn derive_all(&mut self) {
         self.asked.clear();
         self.schedule.clear();
@@ -317,8 +309,8 @@ impl Revoker {
         self.deriving = Some(FIRST_PAGE);
     }
 
-    /// A call with new notices. `None` if there are none, or if another call to the client is under
-    /// way. When that call ends, this method is called again.
+    /// Returns a call with new notices, or `None` if there are none or another call to the client is in flight. This
+    /// method is called again when that call completes.
     fn fresh(&mut self, now: Duration, session: SessionId) -> Option<Call> {
         let asked = self.asked.get_mut(&session)?;
         if asked.fresh.is_empty() || asked.is_in_flight(now) {
@@ -336,8 +328,8 @@ impl Revoker {
         Some(Call { session, number: self.last_call, notices })
     }
 
-    /// Sends a page of notices. After a full page, the next page follows soon. After the last page,
-    /// the first one is sent again, each time after a wait twice as long.
+    /// Sends a page of notices. After a full page, the next one follows soon. After the last page, it starts over from
+    /// the first, with a delay that doubles each time.
     fn on_page(&mut self, now: Duration, wanted: &Wanted, notices: Vec<Notice>) {
         let session = wanted.session;
         // Only an empty first page shows that the session has no notices left.
@@ -346,14 +338,14 @@ impl Revoker {
         }
         let Some(asked) = self.asked.get_mut(&session) else { return };
 
-        // Only one call may be under way, so this page is dropped. The next look reads it again.
+        // Only one call may be in flight, so this page is dropped. The next look reads it again.
         if asked.is_in_flight(now) {
             let wait = asked.back_off();
             return self.look_at(session, now + wait);
         }
 
-        // Revokes come last, and the other notices are too few to fill a page. So a full page ends with a revoke, and
-        // the next page begins after the name of its lock.
+        // Revokes come last, and the other notices are too few to fill a page, so a full page ends with a revoke, and
+        // the next page begins after that lock's name.
         asked.after = match notices.last() {
             Some(last) if notices.len() == NOTICES_MAX => last.name().cloned(),
             _ => None,
@@ -375,7 +367,7 @@ impl Revoker {
 }
 
 impl Asked {
-    /// Returns the time until the next repetition, and doubles it for the one after that.
+    /// Returns the delay until the next repeat, and doubles it for the one after that.
     fn back_off(&mut self) -> Duration {
         let wait = self.wait;
         self.wait = (2 * wait).min(*REPEAT.end());

@@ -1,25 +1,24 @@
-//! Decides when service time is ticked, and which keep-alives a tick renews.
+//! Decides when service time ticks, and which keep-alives a tick renews.
 //!
-//! The ticker is right because of these rules. For each of them, the tests have a scenario that
-//! fails without it:
+//! The ticker's correctness rests on these rules. For each of them, the tests have a scenario that fails without it:
 //!
-//! - [`Ticker::close`] takes the keep-alives that have arrived, and *then* reads the clock (L1). If
-//!   it read the clock first, a pause between the two would be missing in the elapsed time, and
-//!   leases would end on the server before they end for the client.
-//! - Only a tick that was closed after a keep-alive arrived answers it. So the lease counts from a
-//!   time after the client sent the keep-alive.
-//! - One tick is uncommitted at a time. Its elapsed time begins at the clock reading of the tick
-//!   before, whether or not that one was executed. So an outage, or a tick with an unknown outcome,
-//!   makes service time slower, never faster than real time.
-//! - A new primary counts from its barrier, not from earlier measurements (L4). If a member stays
-//!   primary in the next view, it counts from the later of the barrier and its last tick. Without
-//!   sessions service time stands still. While clients return, it is slower (`returns.rs`).
+//! - [`Ticker::close`] takes the keep-alives that have arrived, and *then* reads the clock (L1). If it read the clock
+//!   first, a pause between the two steps would be missing from the elapsed time, and leases would expire on the server
+//!   before they do on the client.
+//! - A keep-alive is only answered by a tick that was closed after it arrived, so the lease is measured from a time
+//!   after the client sent it.
+//! - Only one tick is uncommitted at a time. Its elapsed time starts at the previous tick's clock reading, whether or
+//!   not that tick was executed. An outage, or a tick with an unknown outcome, can therefore make service time slower
+//!   than real time, but never faster.
+//! - A new primary counts from its barrier, not from earlier measurements (L4). If a member stays primary in the next
+//!   view, it counts from the later of the barrier and its last tick. Service time stands still without sessions, and
+//!   runs slower while clients are reconnecting (`returns.rs`).
 //!
-//! The machine limits what one tick adds, so a wrong elapsed time from the primary cannot add more.
+//! The machine caps what one tick adds, so a wrong elapsed time from the primary cannot add more than that.
 //!
-//! A client can have hundreds of keep-alives in one tick, and hundreds of notices in each answer.
-//! So the notices are derived once per session, over several visits to the replica thread if there
-//! are many, and the answers share them.
+//! A client can have hundreds of keep-alives in one tick, and hundreds of notices in each answer. The notices are
+//! therefore derived once per session, over several visits to the replica thread if there are many, and shared between
+//! the answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,24 +32,24 @@ use super::answers::refusal_of;
 use super::returns::Returns;
 use crate::core::machine::{Machine, Op, Reply};
 
-/// Keep-alives in one tick op. Each takes at most 20 bytes, so an op is smaller than
-/// [`rsm::limits::COMMAND_MAX_BYTES`]. More keep-alives go into further ops, which add no time.
+/// Maximum number of keep-alives in one tick op. Each takes at most 20 bytes, so an op stays below
+/// [`rsm::limits::COMMAND_MAX_BYTES`]. Any more go into further ops, which add no time.
 const KEEP_ALIVES_PER_OP: usize = 3_000;
 const _: () = assert!(KEEP_ALIVES_PER_OP * 20 + 100 < rsm::limits::COMMAND_MAX_BYTES);
-/// When a visit to the replica thread has found this many notices, it ends after the current
-/// session. Such a visit takes some ms, in which the thread does nothing else.
+/// Once a visit to the replica thread has found this many notices, it stops after the current session. Such a visit
+/// takes a few ms, during which the thread does nothing else.
 const VISIT_NOTICES: usize = 16 * NOTICES_MAX;
-/// An answer with more notices is large: some KiB.
+/// An answer with more notices than this counts as large: several KiB.
 pub(crate) const FEW_NOTICES: usize = 32;
-/// Most notices in the answers to one message with keep-alives that may be revokes. The answers have
-/// at most twice this number, which is less than half a frame.
+/// The answers to one keep-alive message only include revokes up to this many notices. In total they have at most twice
+/// this number, which is less than half a frame.
 const ANSWER_NOTICES: usize = 2 * NOTICES_MAX;
 
-/// The ticker. Its driver uses `A` to find the sender of a keep-alive. The number of keep-alives
-/// that wait is limited by the calls under way on all connections.
+/// The ticker. Its driver uses `A` to find the sender of a keep-alive. The number of waiting keep-alives is bounded by
+/// the calls in flight on all connections.
 #[derive(Debug)]
 pub struct Ticker<A> {
-    /// For the next tick, in the order of arrival.
+    /// Keep-alives for the next tick, in order of arrival.
     waiting: Vec<Waiting<A>>,
     counting: Option<Counting>,
     is_serving: bool,
@@ -64,16 +63,16 @@ struct Waiting<A> {
     who: A,
 }
 
-/// How time is counted while this member serves.
+/// How time is counted while this member is the active primary.
 #[derive(Debug)]
 struct Counting {
     /// The clock reading at which the next tick's elapsed time begins.
     last: RawTime,
     /// When the last tick was due.
     before: Duration,
-    /// When the next tick is due. `None` until this is planned.
+    /// When the next tick is due. `None` until it has been scheduled.
     next: Option<Duration>,
-    /// There are no sessions and no keep-alives.
+    /// Whether there are no sessions and no keep-alives.
     is_idle: bool,
 }
 
@@ -83,12 +82,12 @@ impl Counting {
     }
 }
 
-/// The tick under way.
+/// The tick in flight.
 #[derive(Debug)]
 struct Uncommitted<A> {
     /// Keep-alives in the op that was submitted.
     taken: Vec<Waiting<A>>,
-    /// Keep-alives for the tick's further ops.
+    /// Keep-alives for the tick's remaining ops.
     rest: Vec<Waiting<A>>,
 }
 
@@ -105,23 +104,23 @@ impl<A> Default for Ticker<A> {
 }
 
 impl<A> Ticker<A> {
-    /// A keep-alive has arrived. The tick op from the next call of [`Ticker::close`] renews its
-    /// session.
+    /// Accepts a keep-alive. The tick op from the next call to [`Ticker::close`] renews its session.
     pub fn take_in(&mut self, keep_alive: KeepAlive, who: A) {
         self.waiting.push(Waiting { keep_alive, who });
     }
 
-    /// A new connection has sessions that are older than the view.
+    /// Called when a new connection has sessions that are older than the view.
     pub(crate) fn on_return(&mut self) {
         self.returns.on_return();
     }
 
-    /// A TLS handshake has been queued or running for unusually long. It may belong to a reconnecting client.
+    /// Called when a TLS handshake has been queued or running for unusually long. It may belong to a reconnecting
+    /// client.
     pub(crate) fn on_handshake_backlog(&mut self) {
         self.returns.on_backlog();
     }
 
-    /// This member begins to serve. Service time counts from `since`, which was read when the
+    /// Called when this member becomes the active primary. Service time counts from `since`, which was read when the
     /// barrier was executed.
     pub fn begin(&mut self, now: Duration, since: RawTime) {
         let since = match &self.counting {
@@ -135,16 +134,15 @@ impl<A> Ticker<A> {
         self.returns.begin_view();
     }
 
-    /// This member stops serving. Returns the senders of the keep-alives that wait for the next
-    /// tick, to be refused. A tick under way still ends.
+    /// Called when this member stops being the active primary. Returns the senders of the keep-alives waiting for the
+    /// next tick, which must be rejected. A tick in flight still completes.
     pub fn end(&mut self) -> Vec<A> {
         self.is_serving = false;
         self.waiting.drain(..).map(|waiting| waiting.who).collect()
     }
 
-    /// When to close the next tick; `None` if a tick is under way, if there are no sessions and
-    /// keep-alives, or if this member does not serve. To be called after each event, and when the
-    /// shortest lease has changed.
+    /// When to close the next tick. `None` if a tick is in flight, there are no sessions or keep-alives, or this member
+    /// is not the active primary. Call this after each event, and whenever the shortest lease changes.
     pub fn due(
         &mut self,
         now: Duration,
@@ -170,8 +168,8 @@ impl<A> Ticker<A> {
         Some(at)
     }
 
-    /// Closes a tick: takes the keep-alives, then reads the clock. Returns the op, to be submitted
-    /// as urgent; `None` if a tick is under way or this member does not serve.
+    /// Closes a tick: takes the keep-alives, then reads the clock. Returns the op, which must be submitted as urgent,
+    /// or `None` if a tick is in flight or this member is not the active primary.
     pub fn close(&mut self, read_clock: impl FnOnce() -> RawTime) -> Option<Op> {
         let counting = self.counting.as_mut().filter(|_| self.is_serving && self.uncommitted.is_none())?;
         let taken = std::mem::take(&mut self.waiting);
@@ -190,7 +188,7 @@ impl<A> Ticker<A> {
         Op::Tick { elapsed_us: u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX), keep_alives }
     }
 
-    /// The op under way was executed. Returns the keep-alives to answer, and the tick's next op to
+    /// Called when the op in flight has been executed. Returns the keep-alives to answer, and the tick's next op to
     /// submit.
     pub fn executed(&mut self, reply: &[u8]) -> (Renewals<A>, Option<Op>) {
         let Some(Uncommitted { taken, rest }) = self.uncommitted.take() else {
@@ -216,14 +214,14 @@ impl<A> Ticker<A> {
         (Renewals { waiting: taken, exceptions }, next)
     }
 
-    /// The op under way was rejected. Returns the refusals to send. After `Busy` there are none,
-    /// and the next tick takes the keep-alives.
+    /// Called when the op in flight has been rejected. Returns the refusals to send. After `Busy` there are none, and
+    /// the next tick picks up the keep-alives.
     pub fn rejected(&mut self, rejection: Rejection) -> Vec<(A, Refusal)> {
         let Some(Uncommitted { taken: mut all, rest }) = self.uncommitted.take() else { return Vec::new() };
         all.extend(rest);
         match rejection {
             Rejection::Busy => {
-                // In the order of arrival.
+                // Preserve the order of arrival.
                 all.append(&mut self.waiting);
                 self.waiting = all;
                 Vec::new()
@@ -248,7 +246,7 @@ pub struct Renewals<A> {
 /// The notices of a session, and whether there are more.
 type SessionNotices = (Vec<Notice>, bool);
 
-/// The answer to a keep-alive. All answers of a session share their notices.
+/// The answer to a keep-alive. All of a session's answers share their notices.
 #[derive(Clone, Debug)]
 pub struct Renewal {
     stamp: u64,
@@ -256,7 +254,7 @@ pub struct Renewal {
 }
 
 impl Renewal {
-    /// Whether the answer takes much memory after its conversion to [`Renewed`].
+    /// Whether the answer takes a lot of memory once converted to [`Renewed`].
     pub fn is_large(&self) -> bool {
         Renewal::are_large([self])
     }
@@ -267,10 +265,10 @@ impl Renewal {
     }
 }
 
-/// Converts the answers to the keep-alives of one message, and limits their notices.
+/// Converts the answers to the keep-alives in one message, and limits their notices.
 ///
-/// Revokes can be left out, because the revoker repeats them. A session must not get a renewal without
-/// its other notices (L23), so it gets no renewal if those do not fit.
+/// Revokes can be left out, because the revoker repeats them. A session must never be renewed without receiving its
+/// other notices (L23), so it gets no renewal if those do not fit.
 pub fn within_one_answer(
     renewals: Vec<(SessionId, Result<Renewal, Refusal>)>,
 ) -> Vec<(SessionId, Result<Renewed, Refusal>)> {
@@ -301,21 +299,19 @@ impl From<Renewal> for Renewed {
 struct Exceptions {
     /// Sessions that were not renewed.
     gone: BTreeSet<SessionId>,
-    /// An operator has taken locks of these sessions. An answer without that notice would let the
-    /// client continue to use them.
+    /// Sessions with forcibly released locks. An answer without that notice would let the client keep using them.
     forced: BTreeSet<SessionId>,
 }
 
 impl<A> Renewals<A> {
-    /// The sessions to pass to [`notices_of`], each once.
+    /// The sessions to pass to [`notices_of`], without duplicates.
     pub fn sessions(&self) -> Vec<SessionId> {
         let sessions: BTreeSet<SessionId> = self.waiting.iter().map(|waiting| waiting.keep_alive.session).collect();
         sessions.into_iter().collect()
     }
 
-    /// Returns the answers. `notices` has the notices of the sessions in [`Renewals::sessions`], or
-    /// only of the first ones. A client whose notices are missing is told that there are more, so
-    /// that it attaches its session again.
+    /// Returns the answers. `notices` holds the notices of the sessions in [`Renewals::sessions`], or of only the first
+    /// few. A client whose notices are missing is told that there are more, so that it reattaches its session.
     pub fn answers(self, notices: Option<Vec<(Vec<Notice>, bool)>>) -> Vec<(A, Result<Renewed, Refusal>)> {
         let answers = self.shared_answers(notices.unwrap_or_default()).into_iter();
         answers.map(|(who, answer)| (who, answer.map(Renewed::from))).collect()
@@ -343,9 +339,8 @@ impl<A> Renewals<A> {
     }
 }
 
-/// Derives the notices for [`Renewals::answers`] after the tick was executed, and whether each
-/// session has more. Returns them for as many of the first sessions as one visit to the replica
-/// thread should take, and for at least one.
+/// Derives the notices for [`Renewals::answers`] after the tick has been executed, and whether each session has more.
+/// Covers as many of the first sessions as one visit to the replica thread should handle, and at least one.
 pub fn notices_of(machine: &Machine, sessions: &[SessionId]) -> Vec<(Vec<Notice>, bool)> {
     let mut count = 0;
     let mut found = Vec::new();

@@ -1,18 +1,18 @@
-//! The messages that clients show for the texts in the machine's replies.
+//! Rewords the text in the machine's replies into the messages that clients show.
 //!
-//! Members hash their replies, so those texts never change. The primary rewords them here, and clients pass the result
-//! on as it is. A message must keep its phrase from `spec/errors.txt`. It must not contain " is used up" or
-//! ": at most ", because clients of version 0.2.0 would add a second remedy.
+//! Members hash their replies, so that text can never change. The primary rewords it here, and clients pass the result
+//! on unchanged. A message must keep its phrase from `spec/errors.txt`, and must not contain " is used up" or ": at
+//! most ", because version 0.2.0 clients would append a second hint.
 
 use lock_protocol::phrases::QUOTA;
 
-/// Ends the message for a quota.
+/// The last part of the message for an exceeded quota.
 const QUOTA_REACHED: &str =
     " has been reached; run 'lockctl usage' to see what is using it, or raise the quota in the access rules";
 const ENTRIES: &str =
     "the cluster can store at most {} lock entries; run 'lockctl usage' to see which clients are using them";
 
-/// A reply's text and its message. `{}` stands for a number.
+/// Pairs of reply text and message. `{}` stands for a number.
 const MESSAGES: [(&str, &str); 14] = [
     ("what all sessions hold, wait for and are answered: at most {}", ENTRIES),
     ("the cluster stores at most {} lock entries", ENTRIES),
@@ -67,7 +67,7 @@ const MESSAGES: [(&str, &str); 14] = [
     ),
 ];
 
-/// Returns the message for a reply's text, or the text itself if it needs no other.
+/// Returns the message for a reply's text, or the text itself if it needs no rewording.
 pub(crate) fn reword(text: String) -> String {
     if let Some(quota) = text.strip_suffix(" is used up") {
         return format!("{quota}{QUOTA_REACHED}");
@@ -81,7 +81,7 @@ pub(crate) fn reword(text: String) -> String {
     text
 }
 
-/// The cause of a refusal by a quota. A reply carries it only as text.
+/// Details of a quota refusal, which a reply carries only as text.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct UsedUpQuota<'a> {
     pub(crate) key: &'a str,
@@ -90,7 +90,7 @@ pub(crate) struct UsedUpQuota<'a> {
 }
 
 impl<'a> UsedUpQuota<'a> {
-    /// Reads a message from [`reword`]. Returns `None` if it is not about a quota.
+    /// Parses a message from [`reword`]. Returns `None` if it is not about a quota.
     pub(crate) fn parse(message: &'a str) -> Option<Self> {
         let (key, rest) = message.strip_prefix(QUOTA)?.strip_suffix(QUOTA_REACHED)?.split_once(' ')?;
         let owner = rest.split_once(" of the client ").map_or("", |(_, owner)| owner);

@@ -1,26 +1,26 @@
-//! The members of a restored cluster, and those for which its wait stands still.
+//! The members of a restored cluster, and the ones whose absence pauses its waiting period.
 //!
-//! **The wait counts down only while the voters are a majority of the configured members, of the old cluster's
-//! stored voters, and of both lists together.** A host runs one store. So the old cluster and a second restore then
-//! lack a majority, whichever list is out of date. A removed member does not count as absent, because the operator
-//! promises that its data never starts again.
+//! **The wait only counts down while the voters form a majority of the configured members, of the old cluster's stored
+//! voters, and of both lists combined.** A host runs only one store, so neither the old cluster nor a second restore
+//! can then have a majority, whichever list is out of date. A removed member does not count as absent, because the
+//! operator promises never to start its data again.
 //!
-//! View 1 has the members of both lists. Any later primary must apply the rule, so the view also describes the lists.
-//! The placeholder incarnation of a member that has not joined has one byte for each list. That byte is the list's
-//! length if the member is in it, and otherwise 0. A list has no byte if each majority of the view is also one of that
-//! list.
+//! View 1 contains the members of both lists. Any later primary must apply the rule too, so the view also encodes the
+//! lists. The placeholder incarnation of a member that has not joined has one byte per list, which is the list's length
+//! if the member is in it, and 0 otherwise. A list needs no byte if every majority of the view is also a majority of
+//! that list.
 
 use rsm::{Incarnation, MemberId, Slot, SlotState, View};
 
 /// The slots for view 1, before any member has joined. `configured` comes from [`Slot::before_restore`].
 ///
-/// A stored member is the configured one with its address, or else the one with its id.
+/// A stored member is matched to the configured member with the same address, or failing that, the same id.
 ///
-/// If the lists share no address, the stored one does not count. The new cluster is then a move or a test copy. Stored
-/// addresses in its view would lead its members and clients to a cluster that may still be in use.
+/// If the lists share no address, the stored one is ignored, because the new cluster is then a move or a test copy.
+/// Stored addresses in its view would lead its members and clients to a cluster that may still be in use.
 ///
-/// `foreign` has the lists of the sources of other clusters. They count like `stored`, because each restore creates
-/// another cluster, and its members may still serve.
+/// `foreign` holds the lists from sources that belong to other clusters. They count like `stored`, because each restore
+/// creates another cluster, whose members may still be serving.
 pub(crate) fn first_slots(configured: &[Slot], stored: &[Slot], foreign: &[Vec<Slot>]) -> Vec<Slot> {
     let mut slots = configured.to_vec();
     let mut lists = vec![(0..configured.len()).collect::<Vec<_>>()];
@@ -41,7 +41,7 @@ pub(crate) fn first_slots(configured: &[Slot], stored: &[Slot], foreign: &[Vec<S
 
 /// Members of two clusters that have the same id or address, but differ in their id, address or kind.
 ///
-/// Views of two clusters cannot be compared, so only the configured list can say which of the two is later.
+/// Views of two clusters cannot be compared, so only the configured list can tell which of the two is more recent.
 pub(crate) fn conflict<'a>(configured: &[Slot], stored: &'a [Slot], foreign: &'a [Vec<Slot>]) -> Option<[&'a Slot; 2]> {
     let lists = foreign.iter().map(Vec::as_slice).chain([stored]);
     let lists: Vec<&[Slot]> = lists.filter(|list| shares_address(configured, list)).collect();
@@ -68,7 +68,7 @@ fn share_id_or_address(one: &Slot, other: &Slot) -> bool {
     one.member == other.member || one.address == other.address
 }
 
-/// Adds the stored members that `slots` lacks, and returns the indexes of the stored voters.
+/// Adds the stored members that are missing from `slots`, and returns the indexes of the stored voters.
 fn merge(slots: &mut Vec<Slot>, stored: &[Slot]) -> Vec<usize> {
     let mut voters = Vec::new();
     for old in stored {
@@ -82,11 +82,11 @@ fn merge(slots: &mut Vec<Slot>, stored: &[Slot]) -> Vec<usize> {
             }
         };
 
-        // A restore of a cluster that still waits keeps that cluster's lists.
+        // Restoring a cluster that is still waiting keeps that cluster's lists.
         if let Some(lists) = old.incarnation.restore_lists() {
             slots[index].incarnation = Incarnation::before_restore(lists);
         }
-        // Two stored members can match one slot, one by its address and one by its id.
+        // Two stored members can match the same slot, one by address and one by id.
         if old.state != SlotState::Learner && !voters.contains(&index) {
             voters.push(index);
         }
@@ -99,7 +99,8 @@ pub(crate) fn shares_address(configured: &[Slot], stored: &[Slot]) -> bool {
     stored.iter().any(|old| configured.iter().any(|slot| slot.address == old.address))
 }
 
-/// Gives a list of indexes the first unused byte. The last byte is reused, so the original cluster's lists stay.
+/// Assigns the first unused byte to a list of indexes. The last byte is reused, so the original cluster's lists are
+/// kept.
 fn add_list(slots: &mut [Slot], list: &[usize]) {
     let lists_of = |slot: &Slot| slot.incarnation.restore_lists().unwrap_or_default();
     let last = Incarnation::RESTORE_LISTS_MAX - 1;
@@ -113,7 +114,7 @@ fn add_list(slots: &mut [Slot], list: &[usize]) {
 
 /// The members that have not joined, and that belong to a list without a majority.
 pub(crate) fn awaited(view: &View) -> Vec<MemberId> {
-    // A member is a learner, and so no voter, until it has joined and copied the state.
+    // A member is a learner, and so not a voter, until it has joined and copied the state.
     let view_lacks_majority = 2 * learners(view).count() >= view.slots.len();
 
     let mut awaited = Vec::new();
@@ -128,9 +129,9 @@ pub(crate) fn awaited(view: &View) -> Vec<MemberId> {
     awaited
 }
 
-/// Whether at least half of a list's `length` members are no voters. `byte` is the list's index in the placeholders.
+/// Whether at least half of a list's `length` members are not voters. `byte` is the list's index in the placeholders.
 fn list_lacks_majority(view: &View, byte: usize, length: u8) -> bool {
-    // A learner that has joined has lost its bytes, so it counts as absent from each list.
+    // A learner that has joined has lost its bytes, so it counts as absent from every list.
     let absent = learners(view).filter(|slot| slot.incarnation.restore_lists().is_none_or(|lists| lists[byte] > 0));
     2 * absent.count() >= usize::from(length)
 }

@@ -1,7 +1,7 @@
-//! What the answers of other members mean for a restore, a start and a removal (rules 4 and later).
+//! What other members' answers mean for a restore, a start and a removal (rule 4 onwards).
 //!
-//! The parent module has the rules. A restored cluster waits for the old leases before it opens a session. That wait
-//! *stands still* while the members that have not joined could form another cluster.
+//! The rules are in the parent module. A restored cluster waits for the old leases to expire before it opens a session.
+//! That wait is paused, or *stands still*, while the members that have not joined could form another cluster.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,43 +10,43 @@ use lock_protocol::Condition;
 use lock_protocol::{MemberStatus, Role};
 use rsm::{ClusterId, MemberId, View};
 
-/// What a member that belongs to a cluster says about it.
+/// What a member reports about the cluster that it belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Answer {
     /// The address that was asked.
     pub(crate) address: String,
     pub(crate) cluster: ClusterId,
-    /// Name of the cluster. `None` if the member is too old to be asked.
+    /// Name of the cluster. `None` if the member's version is too old to report it.
     pub(crate) name: Option<String>,
     pub(crate) activity: Activity,
     /// The addresses in the member's view.
     pub(crate) listed: Vec<String>,
 }
 
-/// Whether a cluster can grant a lock before an operator acts.
+/// Whether a cluster can grant a lock without an operator's intervention.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Activity {
-    /// The member does not serve.
+    /// The member is not serving.
     Inactive,
-    /// The primary serves, but its wait stands still.
+    /// The primary is serving, but its wait is paused.
     StandsStill,
-    /// The member follows a primary that has not answered. The cluster counts as active.
+    /// The member follows a primary that has not answered, so the cluster is presumed active.
     Presumed,
-    /// The primary serves, and its wait counts down or is over.
+    /// The primary is serving, and its wait is counting down or over.
     Confirmed,
 }
 
 impl Activity {
-    /// Judges the cluster of a member. Only its primary reports whether the wait stands still.
+    /// Classifies a member's cluster. Only its primary reports whether the wait is paused.
     ///
-    /// `primary` is the status at the address of the member's primary, which can be the member itself.
+    /// `primary` is the status from the address of the member's primary, which may be the member itself.
     pub(crate) fn of(member: &MemberStatus, primary: Option<&MemberStatus>) -> Activity {
         if !member.serving {
             return Activity::Inactive;
         }
 
         let Some(primary) = primary else { return Activity::Presumed };
-        // The member's view can be outdated, so that the address leads to a backup or to another cluster.
+        // The member's view may be out of date, so the address may lead to a backup or to another cluster.
         let is_its_primary = primary.cluster == member.cluster && primary.role == Role::Primary && primary.serving;
         if !is_its_primary {
             return Activity::Presumed;
@@ -62,7 +62,7 @@ impl Answer {
         self.activity >= Activity::Presumed
     }
 
-    /// Whether the member itself reports that it serves in this cluster.
+    /// Whether the member itself reports that it is serving in this cluster.
     pub(crate) fn serves_in(&self, cluster: ClusterId) -> bool {
         self.cluster == cluster && self.is_active() && self.name.is_some()
     }
@@ -74,7 +74,8 @@ impl Answer {
 
 /// The answer that forbids a restore with this name from these clusters (rule 4).
 ///
-/// The name counts, too, because an old backup file can be of a cluster that an earlier restore has replaced.
+/// The name counts too, because an old backup file may come from a cluster that an earlier restore has already
+/// replaced.
 pub(crate) fn against_restore<'a>(name: &str, sources: &[ClusterId], answers: &'a [Answer]) -> Option<&'a Answer> {
     let would_be_replaced = |answer: &Answer| sources.contains(&answer.cluster) || answer.may_be_named(name);
     answers.iter().find(|answer| answer.is_active() && would_be_replaced(answer))
@@ -87,12 +88,12 @@ pub(crate) struct Starter<'a> {
     pub(crate) name: &'a str,
     /// The last view that it has stored.
     pub(crate) view: &'a View,
-    /// The addresses in its setting `cluster`.
+    /// The addresses in its `cluster` setting.
     pub(crate) configured: BTreeMap<MemberId, String>,
 }
 
 impl Starter<'_> {
-    /// The addresses to ask. Either list can be outdated, so they come from both.
+    /// The addresses to ask. Either list may be out of date, so both are used.
     pub(crate) fn addresses(&self) -> BTreeSet<&String> {
         let stored = self.view.slots.iter().map(|slot| (&slot.member, &slot.address));
         let others = stored.chain(&self.configured).filter(|(member, _)| **member != self.member);
@@ -108,8 +109,8 @@ impl Starter<'_> {
         answers.iter().filter(forbids).max_by_key(|answer| (self.is_replaced_by(answer), answer.activity))
     }
 
-    /// Whether this other cluster has certainly replaced the member's own. One with another name can be unrelated, and
-    /// one at an outdated address can be a restore drill on a retired host.
+    /// Whether this other cluster has definitely replaced the member's own. One with a different name may be unrelated,
+    /// and one at an outdated address may be a restore drill on a retired host.
     pub(crate) fn is_replaced_by(&self, answer: &Answer) -> bool {
         answer.activity == Activity::Confirmed
             && answer.name.as_deref() == Some(self.name)
@@ -122,7 +123,8 @@ impl Starter<'_> {
         if has_moved { self.is_configured(address) } else { self.is_stored(address) }
     }
 
-    /// A cluster of another name counts only where both lists expect a member, because a retired host can be reused.
+    /// A cluster with a different name only counts where both lists expect a member, because a retired host can be
+    /// reused.
     fn is_related(&self, answer: &Answer) -> bool {
         answer.may_be_named(self.name) || (self.is_stored(&answer.address) && self.is_configured(&answer.address))
     }
@@ -136,41 +138,41 @@ impl Starter<'_> {
     }
 }
 
-/// Whether the answer is of another cluster that can grant locks while a majority of this view serves.
+/// Whether the answer comes from another cluster that can grant locks while a majority of this view is serving.
 fn could_serve_beside(answer: &Answer, own: &View) -> bool {
     if answer.cluster == own.cluster {
         return false;
     }
-    // Two majorities of the same addresses share a host, so only then do rules 3 and 6 hold a restore back.
+    // Two majorities of the same addresses share a host, and only in that case do rules 3 and 6 hold a restore back.
     let own_addresses: BTreeSet<&String> = own.slots.iter().map(|slot| &slot.address).collect();
     let has_same_members = own_addresses == answer.listed.iter().collect();
     answer.is_active() || (answer.activity == Activity::StandsStill && !has_same_members)
 }
 
-/// An awaited member that runs in another cluster. It forbids a removal even if it is inactive, because the start of
-/// one more old member can give it a majority (rule 6).
+/// An awaited member that is running in another cluster. It forbids a removal even if that cluster is inactive, because
+/// starting one more old member could give it a majority (rule 6).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RunningMember {
     pub(crate) address: String,
     pub(crate) advice: Advice,
 }
 
-/// Which cluster the operator of a restore that stands still should keep (rule 7).
+/// Which cluster the operator of a paused restore should keep (rule 7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Advice {
     /// The other cluster's primary has confirmed that it is active.
     KeepActive,
-    /// Both clusters stand still, and this one has the lower id.
+    /// Both clusters are paused, and this one has the lower id.
     KeepThisRestore(ClusterId),
-    /// Both clusters stand still, and the other one has the lower id.
+    /// Both clusters are paused, and the other one has the lower id.
     KeepOtherRestore(ClusterId),
-    /// The other cluster's primary has not answered. It may stand still, too, and give the opposite advice.
+    /// The other cluster's primary has not answered. It may be paused too, and give the opposite advice.
     AwaitPrimary,
-    /// The other cluster does not serve. Only the operator knows whether its majority can return.
+    /// The other cluster is not serving, and only the operator knows whether its majority can come back.
     KeepIfMajorityReturns,
 }
 
-/// The awaited member whose cluster is the most active other one. Among equals, that is the one with the lowest id.
+/// The awaited member that is in the most active other cluster. Ties go to the lowest id.
 pub(crate) fn against_removal(own: ClusterId, awaited: &[Answer]) -> Option<RunningMember> {
     let others = awaited.iter().filter(|answer| answer.cluster != own);
     let other = others.max_by_key(|answer| (answer.activity, Reverse(answer.cluster)))?;
@@ -224,7 +226,7 @@ mod tests {
     #[test]
     fn only_the_primary_of_the_same_cluster_shows_whether_a_wait_stands_still() {
         let backup = status(Role::Backup, None);
-        // The texts are literal, because members of the previous version send them too.
+        // The strings are spelled out, because members of the previous version send them too.
         let standing =
             status(Role::Primary, Some("opens no sessions: restored from a backup, and waiting for member 2"));
         let counting = status(Role::Primary, Some("opens no sessions for 9 s: restored from a backup, and leases"));

@@ -1,8 +1,9 @@
-//! Turns the sources, the operator's request and the members' answers into the first state and view of a new cluster,
-//! or into a refusal.
+//! Turns the sources, the operator's request and the members' answers into a new cluster's initial state and view, or
+//! into a refusal.
 //!
-//! The parent module has the numbered rules. By rule 2, the new cluster waits for the old leases before it opens a
-//! session. By rule 3, that wait stands still while the members that have not joined could form another cluster.
+//! The numbered rules are in the parent module. Under rule 2, the new cluster waits for the old leases to expire before
+//! it opens a session. Under rule 3, that wait is paused while the members that have not joined could form another
+//! cluster.
 
 use std::time::Duration;
 
@@ -14,16 +15,16 @@ use crate::core::restore::other_clusters::{Answer, against_restore};
 use crate::core::restore::sources::{Inheritance, Source, inherit};
 use crate::core::restore::tokens::{TokenChoice, last_op_before};
 
-/// Shortest wait of a cluster that needs other members. Without a wait, nothing would hold back its sessions.
+/// Minimum wait for a cluster that needs other members. Without a wait, nothing would hold back its sessions.
 const WAIT_MIN: Duration = Duration::from_millis(1);
-/// Most parked locks that the warning names, so that it stays one readable line.
+/// Maximum number of parked locks listed in the warning, so that it stays one readable line.
 const PARKED_NAMES_MAX: usize = 10;
 
-/// What the operator asks for, in flags and settings.
+/// What the operator requested through flags and settings.
 pub(crate) struct Request {
     /// Name of the new cluster.
     pub(crate) name: String,
-    /// The members of `--cluster`, from [`Slot::before_restore`].
+    /// The members in `--cluster`, from [`Slot::before_restore`].
     pub(crate) configured: Vec<Slot>,
     pub(crate) adds_members: bool,
     pub(crate) max_lease: Duration,
@@ -31,33 +32,33 @@ pub(crate) struct Request {
     pub(crate) token_floor: u64,
     pub(crate) small_tokens: bool,
     pub(crate) clock_tokens: bool,
-    /// The member's setting, which stands in for the old cluster's kind of tokens if no source shows that.
+    /// The member's setting, which stands in for the old cluster's kind of tokens if no source reveals it.
     pub(crate) wants_clock_tokens: bool,
-    /// Time of this host, in µs since 1970.
+    /// This host's current time, in µs since 1970.
     pub(crate) now_us: u64,
 }
 
 /// The new cluster, and what the operator must know about it.
 pub(crate) struct Plan {
-    /// The first state, with the wait of rule 2.
+    /// The initial state, including the wait from rule 2.
     pub(crate) machine: Machine,
     /// Last op of that state. All fencing tokens are greater.
     pub(crate) op: u64,
-    /// The members of view 1 for which rule 3 waits, and this member. Empty with `--no-add-members`.
+    /// This member, and the members of view 1 that rule 3 waits for. Empty with `--no-add-members`.
     pub(crate) members: Vec<Slot>,
-    /// Whether a majority of these members can be too few, because each list needs its own majority.
+    /// Whether a majority of these members may not be enough, because each list needs its own majority.
     pub(crate) lists_differ: bool,
-    /// Name of the source with the newest state, or words for the lack of one.
+    /// Name of the source with the newest state, or a phrase saying that there is none.
     pub(crate) origin: String,
     /// One line for each source that has a state of the cluster.
     pub(crate) source_lines: String,
-    /// The old cluster's members. Empty if no source shows them.
+    /// The old cluster's members. Empty if no source lists them.
     pub(crate) stored_members: Vec<Slot>,
-    /// Whether only a backup file shows them, so that they can have changed since.
+    /// Whether only a backup file lists them, so that they may have changed since.
     pub(crate) has_members_of_backup: bool,
-    /// Whether the new cluster has none of their addresses. Rule 3 then does not cover them.
+    /// Whether the new cluster uses none of their addresses, in which case rule 3 does not cover them.
     pub(crate) has_moved: bool,
-    /// Time at which the newest state was current, in µs since 1970. `None` if no source shows it.
+    /// When the newest state was current, in µs since 1970. `None` if no source records it.
     pub(crate) state_time_us: Option<u64>,
     pub(crate) warnings: Vec<Warning>,
 }
@@ -66,34 +67,34 @@ pub(crate) struct Plan {
 pub(crate) enum Refusal {
     /// This member's cluster is active, and the restore would replace it (rule 4).
     StillServes(Answer),
-    /// The state or the tokens cannot be continued. The line has the cause and the remedy.
+    /// The state or the tokens cannot be continued. The message gives the cause and the fix.
     Unusable(String),
-    /// Two clusters among the sources have these versions of one member, so rule 3 cannot tell which host to wait for.
-    /// Each version comes with the name of a source that has it.
+    /// Two clusters among the sources have these conflicting versions of one member, so rule 3 cannot tell which host
+    /// to wait for. Each version comes with the name of a source that contains it.
     Conflict(Box<[(Slot, String); 2]>),
 }
 
 /// A risk that the operator must check.
 pub(crate) enum Warning {
-    /// A line about a source that is incomplete or left out.
+    /// A message about a source that is incomplete or was left out.
     Source(String),
-    /// The number of parked locks that are dropped, and the first names.
+    /// How many parked locks are dropped, and the first few names.
     ParkedLocks { count: usize, names: Vec<String> },
-    /// A line about tokens that are greater than the operator may expect.
+    /// A message about tokens that are higher than the operator may expect.
     TokenJump(String),
-    /// A source lists this member, and the configuration lacks its address.
+    /// A source lists this member, but its address is not configured.
     NotConfigured {
         old: Slot,
         /// Whether the new cluster has a member at that address.
         is_added: bool,
-        /// Whether the source is of another cluster, which shares no address with the new one.
+        /// Whether the source belongs to another cluster that shares no address with the new one.
         is_unrelated: bool,
     },
-    /// The configuration lists this member, and the old cluster lacks it.
+    /// The configuration lists this member, but the old cluster does not.
     NotStored(MemberId),
-    /// A source of another cluster has these members, and not all are configured.
+    /// A source from another cluster has these members, and not all of them are configured.
     ForeignMembers(Vec<Slot>),
-    /// No source shows the last members, so rule 3 relies on the configuration alone.
+    /// No source lists the most recent members, so rule 3 relies on the configuration alone.
     UnknownMembers,
     /// The old cluster had other members, and rule 3 does not apply.
     ServesAlone,
@@ -119,7 +120,7 @@ pub(crate) fn plan(mut sources: Vec<Source>, request: &Request, answers: &[Answe
     let has_moved = !old.members.is_empty() && !shares_address(&request.configured, &old.members);
     let state_time_us = old.newest.and_then(|index| state_time_us(&sources[index], &old.machine, request.now_us));
 
-    // Clients of the old cluster rely on their locks until their leases end (rule 2).
+    // Clients of the old cluster rely on their locks until their leases expire (rule 2).
     let mut wait = request.max_lease.max(old.longest_lease);
     // Rule 3 can hold back sessions only while a wait remains, so the wait must not be zero.
     if members.len() > 1 {
@@ -130,8 +131,8 @@ pub(crate) fn plan(mut sources: Vec<Source>, request: &Request, answers: &[Answe
 
     // The first op fixes the kind of tokens, which a view would otherwise take from the old state.
     let op = machine.applied() + 1;
-    // `Some` makes fencing tokens follow the wall-clock time, and `None` lets them count ops. The floor can be 0,
-    // because `into_restored` has already raised the tokens above `last_old_op`.
+    // `Some` makes fencing tokens follow wall-clock time, and `None` lets them count ops. The floor can be 0, because
+    // `into_restored` has already raised the tokens above `last_old_op`.
     let floor = if request.small_tokens { None } else { Some(0) };
     machine.apply(op, &Op::EnableLevel10 { floor }.encode());
 
@@ -153,7 +154,7 @@ pub(crate) fn plan(mut sources: Vec<Source>, request: &Request, answers: &[Answe
 /// Returns the op after which the new cluster begins, and perhaps a warning.
 fn choose_tokens(sources: &[Source], old: &Inheritance, request: &Request) -> Result<(u64, Option<String>), Refusal> {
     let known: Vec<_> = sources.iter().map(|source| source.token).collect();
-    // A cluster's first op fixes its kind of tokens, so a state without ops does not show it.
+    // A cluster's first op fixes its kind of tokens, so a state without ops does not reveal it.
     let had_clock_tokens =
         if old.machine.applied() > 0 { old.machine.has_clock_tokens() } else { request.wants_clock_tokens };
     let choice = TokenChoice {
@@ -179,9 +180,11 @@ fn choose_members(sources: &[Source], old: &Inheritance, request: &Request) -> R
     Ok(first_slots(&request.configured, &old.members, &old.foreign_members))
 }
 
-/// A backup file states its time. A directory does not, but clock tokens follow the time of the last op within seconds.
+/// A backup file records its time. A directory does not, but clock tokens track the time of the last op to within
+/// seconds.
 fn state_time_us(source: &Source, state: &Machine, now_us: u64) -> Option<u64> {
-    // A restored cluster that still waits has served no client. Its backups and tokens look new, but its data is not.
+    // A restored cluster that is still waiting has not served any client. Its backups and tokens look new, but its data
+    // is not.
     if state.waits_after_restore().is_some() {
         return None;
     }
@@ -225,7 +228,7 @@ fn member_warnings(old: &Inheritance, request: &Request, members: &[Slot]) -> Ve
 /// Returns warnings about the differences between the configured members and those that the sources list.
 fn list_differences(old: &Inheritance, configured: &[Slot], members: &[Slot]) -> Vec<Warning> {
     let mut warnings = Vec::new();
-    // After a move, all members differ, which is no mistake.
+    // After a move all members differ, and that is not a mistake.
     if shares_address(configured, &old.members) {
         warnings.extend(not_configured(&old.members, configured, members, false));
         for new in configured {
@@ -236,7 +239,7 @@ fn list_differences(old: &Inheritance, configured: &[Slot], members: &[Slot]) ->
         }
     }
 
-    // The members of another cluster among the sources may still serve, too.
+    // The members of another cluster among the sources may still be serving too.
     for list in &old.foreign_members {
         let is_unrelated = !shares_address(configured, list);
         let lacking = not_configured(list, configured, members, is_unrelated);

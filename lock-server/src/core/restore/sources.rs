@@ -2,17 +2,18 @@
 //!
 //! # Why it is right
 //!
-//! - *A log is executed to its end.* It does not say which entries are committed, and a client may have had an
-//!   answer to each. An uncommitted entry is a request whose client had no answer, so it may take effect. Its grants
-//!   end with all sessions, and its mark can only keep a job from running.
-//! - *Any log of the cluster continues a state*, because two logs that share a viewstamp are equal up to it. So the
-//!   entries of a witness count, and so do those behind damage that another source covers.
-//! - *The highest viewstamp wins*, as in a view change (S4). That history has all that an earlier view committed.
-//! - *A history that the winner contradicts keeps its marks.* They were committed if a member returned to an older
-//!   copy of its store. A diverged member's history counts as contradicted, because a later snapshot hides that.
-//!   Other sources add no marks, because that would undo an operator's deletions.
-//! - *The first source with a state names the cluster.* Viewstamps of two clusters cannot be compared.
-//! - *Each source counts for the tokens and the wait*, because these can only grow.
+//! - *A log is executed to its end.* It does not say which entries are committed, and a client may have received an
+//!   answer for any of them. An uncommitted entry is a request whose client got no answer, so it is allowed to take
+//!   effect. Its grants end along with all sessions, and its mark can at worst keep a job from running.
+//! - *Any of the cluster's logs can continue a state*, because two logs that share a viewstamp are identical up to it.
+//!   A witness's entries therefore count, and so do entries beyond a damaged part that another source covers.
+//! - *The highest viewstamp wins*, as in a view change (S4). That history contains everything that an earlier view
+//!   committed.
+//! - *A history that the winner contradicts still contributes its marks.* They were committed if a member reverted to
+//!   an older copy of its store. A diverged member's history counts as contradicted, because a later snapshot would
+//!   hide the contradiction. Other sources add no marks, because that would undo an operator's deletions.
+//! - *The first source with a state determines the cluster.* Viewstamps from two clusters cannot be compared.
+//! - *Every source counts towards the tokens and the wait*, because these can only grow.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -29,14 +30,14 @@ pub(crate) struct Source {
     pub(crate) name: String,
     pub(crate) cluster: Option<ClusterId>,
     state: Option<State>,
-    /// Number and members of its last view, if it shows them.
+    /// Number and members of its last view, if known.
     members: Option<(u64, Vec<Slot>)>,
     /// Entries that do not follow from its own state.
     loose_entries: Vec<Entry>,
     pub(crate) token: KnownToken,
-    /// What it lacks, for a warning.
+    /// What it is missing, for a warning.
     problem: Option<String>,
-    /// Whether its member began with an empty directory, and never got a state.
+    /// Whether its member started with an empty directory and never received a state.
     is_new: bool,
     is_diverged: bool,
     is_backup: bool,
@@ -58,13 +59,13 @@ pub(crate) struct Inheritance {
     pub(crate) machine: Machine,
     /// Index of the source with the newest state. `None` if no source has a state.
     pub(crate) newest: Option<usize>,
-    /// Longest time for which a client that a source knows can rely on a lock.
+    /// The longest that any client known to a source can rely on a lock.
     pub(crate) longest_lease: Duration,
-    /// Members of the latest view that a source of the cluster shows. Empty if none does.
+    /// Members of the cluster's latest view in any source. Empty if no source has one.
     pub(crate) members: Vec<Slot>,
-    /// Whether that view is at least as late as the newest state.
+    /// Whether that view is at least as recent as the newest state.
     pub(crate) knows_members: bool,
-    /// Whether only a backup shows that view.
+    /// Whether that view is only known from a backup.
     pub(crate) has_members_of_backup: bool,
     /// Members of the latest view of each other cluster among the sources.
     pub(crate) foreign_members: Vec<Vec<Slot>>,
@@ -74,7 +75,7 @@ pub(crate) struct Inheritance {
 }
 
 impl Source {
-    /// From the parts of a backup file.
+    /// Builds a source from the parts of a backup file.
     pub(crate) fn backup(
         name: String,
         header: &BackupHeader,
@@ -100,7 +101,8 @@ impl Source {
         })
     }
 
-    /// From the store in a data directory. Executes its log on its snapshot, as far as the entries have no gap.
+    /// Builds a source from the store in a data directory, by executing its log on top of its snapshot up to the first
+    /// gap.
     pub(crate) fn directory(name: String, old: OldStore) -> Result<Source, String> {
         let named = |problem: String| format!("{name}: {problem}");
         // A witness's snapshot is empty.
@@ -110,8 +112,8 @@ impl Source {
         };
         state.follow(&old.stored.entries).map_err(named)?;
 
-        // The token of an op is its position in the log plus an offset, which some ops raise. Entries that could not be
-        // executed can have raised it, too.
+        // An op's token is its position in the log plus an offset, which some ops raise. Entries that could not be
+        // executed may have raised it too.
         let is_whole = state.last.op >= old.highest_op;
         let mut offset = state.machine.token_offset();
         if !is_whole {
@@ -143,12 +145,13 @@ impl Source {
         })
     }
 
-    /// Drops all but the list of members.
+    /// Drops everything except the member list.
     pub(crate) fn only_members(self) -> Source {
         Source { state: None, token: KnownToken { token: 0, at_us: None }, ..self }
     }
 
-    /// Drops the warning of a directory without a state. On a new disk, the member's own one is expected to have none.
+    /// Drops the warning for a directory without a state. On a new disk, the member's own directory is expected to have
+    /// none.
     pub(crate) fn allow_new(&mut self) {
         if self.is_new {
             self.problem = None;
@@ -159,20 +162,20 @@ impl Source {
         self.state.is_some()
     }
 
-    /// Whether its list of members has this very entry.
+    /// Whether its member list contains exactly this entry.
     pub(crate) fn lists(&self, slot: &Slot) -> bool {
         self.members.as_ref().is_some_and(|(_, slots)| slots.contains(slot))
     }
 
-    /// Whether this is of the cluster that is restored. That is the cluster of the first of `others` with a state, or
-    /// else of the first data directory that names a cluster.
+    /// Whether this source belongs to the cluster being restored, which is that of the first of `others` with a state,
+    /// or else of the first data directory that records a cluster.
     pub(crate) fn fits(&self, others: &[Source]) -> bool {
         let first = others.iter().find(|source| source.has_state());
         let first = first.or_else(|| others.iter().find(|source| source.cluster.is_some() && !source.is_backup));
         first.is_some_and(|first| first.cluster == self.cluster)
     }
 
-    /// Refuses to replace this directory by a cluster that does not continue it.
+    /// Refuses to replace this directory with a cluster that does not continue it.
     pub(crate) fn check_replacement(&self, all: &[Source]) -> Result<(), String> {
         let name = &self.name;
         match all.iter().find(|source| source.state.is_some()) {
@@ -191,7 +194,8 @@ impl Source {
     }
 }
 
-/// Describes what a store lacks, if its log could be executed up to `executed_op`. Returns `None` if it is complete.
+/// Describes what a store is missing, given that its log could be executed up to `executed_op`. Returns `None` if it is
+/// complete.
 fn problem_of_store(old: &OldStore, executed_op: u64) -> Option<String> {
     if old.lacks_memory {
         return Some(
@@ -249,7 +253,7 @@ impl State {
         Ok(())
     }
 
-    /// Whether this history certainly lacks an entry. The entries before its snapshot are unknown.
+    /// Whether this history definitely lacks an entry. The entries before its snapshot are unknown.
     fn lacks(&self, entry: Viewstamp) -> bool {
         if entry.view < self.first.view {
             // From the snapshot's last op on, this history has only entries of later views.
@@ -274,7 +278,7 @@ pub(crate) fn inherit(sources: &mut [Source]) -> Result<Inheritance, String> {
         None => (None, State::default()),
     };
 
-    // A contradicted history can have committed marks. Those of any other one would undo an operator's deletions.
+    // A contradicted history can have committed marks. Marks from any other history would undo an operator's deletions.
     for (index, other) in states {
         let is_contradicted = sources[index].is_diverged || winner.lacks(other.last);
         if !is_contradicted {
@@ -304,7 +308,8 @@ pub(crate) fn inherit(sources: &mut [Source]) -> Result<Inheritance, String> {
     })
 }
 
-/// Returns the number and members of the restored cluster's latest view, and whether only a backup shows that view.
+/// Returns the number and members of the restored cluster's latest view, and whether that view is only known from a
+/// backup.
 fn latest_view(sources: &[Source]) -> Option<(u64, Vec<Slot>, bool)> {
     let mut views = Vec::new();
     // A source without a state, such as a witness, can know the latest view.
@@ -330,13 +335,13 @@ fn foreign_members(sources: &[Source]) -> Vec<Vec<Slot>> {
         }
     }
 
-    // The latest view of each cluster comes first, and so remains.
+    // Each cluster's latest view comes first, so it is the one that is kept.
     views.sort_by_key(|(cluster, number, _)| (*cluster, Reverse(*number)));
     views.dedup_by_key(|(cluster, ..)| *cluster);
     views.into_iter().map(|(.., members)| members).collect()
 }
 
-/// Returns a line for each source that is incomplete, and for each one whose ops are of another cluster.
+/// Returns a message for each source that is incomplete, and for each one whose ops belong to another cluster.
 fn source_warnings(sources: &[Source]) -> Vec<String> {
     let first = sources.iter().find(|source| source.has_state());
     let mut warnings = Vec::new();
@@ -361,7 +366,7 @@ fn source_warnings(sources: &[Source]) -> Vec<String> {
     warnings
 }
 
-/// The states among which a restore chooses.
+/// The states that a restore chooses from.
 #[derive(Default)]
 struct Candidates {
     /// Each state of the restored cluster, with the index of its source.
@@ -372,8 +377,8 @@ struct Candidates {
     report: String,
 }
 
-/// Takes the states out of the sources. Continues those of the restored cluster with the loose entries of all its logs,
-/// and raises the tokens of their sources accordingly.
+/// Takes the states out of the sources. Continues the restored cluster's states with the loose entries from all its
+/// logs, and raises their sources' tokens accordingly.
 fn take_states(sources: &mut [Source]) -> Result<Candidates, String> {
     let mut found = Candidates::default();
     let Some(first) = sources.iter().find(|source| source.has_state()) else { return Ok(found) };
@@ -383,12 +388,12 @@ fn take_states(sources: &mut [Source]) -> Result<Candidates, String> {
     for source in sources.iter_mut().filter(|source| source.cluster == cluster) {
         loose_entries.append(&mut source.loose_entries);
     }
-    // `follow` makes only one pass, so each entry must come after its predecessor, which can be from another log.
+    // `follow` makes only one pass, so each entry must come after its predecessor, which may be from another log.
     loose_entries.sort_by_key(|entry| entry.viewstamp);
 
     for (index, source) in sources.iter_mut().enumerate() {
         let Some(mut state) = source.state.take() else { continue };
-        // The clients of another cluster can rely on their locks, too.
+        // Clients of another cluster may be relying on their locks too.
         found.longest_lease = found.longest_lease.max(state.machine.longest_reliance());
         if source.cluster != cluster {
             continue;
@@ -398,7 +403,7 @@ fn take_states(sources: &mut [Source]) -> Result<Candidates, String> {
         let own_end = state.last;
         state.follow(&loose_entries).map_err(|problem| format!("{name}: {problem}"))?;
 
-        // The loose entries can have opened sessions and granted locks, so the lease and the token are updated.
+        // The loose entries may have opened sessions and granted locks, so update the lease and the token.
         found.longest_lease = found.longest_lease.max(state.machine.longest_reliance());
         let last_token = state.last.op.saturating_add(state.machine.token_offset());
         source.token.token = source.token.token.max(last_token);

@@ -1,46 +1,47 @@
-//! The number above which the fencing tokens of a restored cluster begin.
+//! Chooses the number above which a restored cluster's fencing tokens begin.
 //!
 //! # Why tokens keep rising
 //!
-//! The old cluster may have granted locks that no source knows. The number is above each of these:
+//! The old cluster may have granted locks that no source knows about, so the number is above each of these:
 //!
 //! - the tokens of all sources, and `--token-floor`.
-//! - the time of this host in µs since 1970. A cluster's tokens jump at most to the wall-clock time, and it executes
-//!   less than a million ops per second. So its tokens stay below the time.
-//! - for tokens that were ahead of the clock, the ops that can have followed: a million for each second of the
-//!   source's age, which counts as at least [`AGE_MIN_US`].
+//! - this host's time in µs since 1970. A cluster's tokens jump at most to the wall-clock time, and it executes fewer
+//!   than a million ops per second, so its tokens stay below the current time.
+//! - for tokens that were ahead of the clock, the ops that could have followed: a million for each second of the
+//!   source's age, which is taken to be at least [`AGE_MIN_US`].
 //!
-//! With `--small-tokens`, the operator vouches for the floor, and the clock does not count.
+//! With `--small-tokens`, the operator vouches for the floor, and the clock is ignored.
 //!
 //! # The kind of tokens
 //!
-//! The new cluster has counter tokens with `--small-tokens`, and clock tokens otherwise. If the old cluster had counter
-//! tokens, neither is a safe default: only the operator knows a floor, and 16 digits can overflow the applications'
-//! columns for good. So the operator must choose.
+//! The new cluster uses counter tokens with `--small-tokens`, and clock tokens otherwise. If the old cluster used
+//! counter tokens, the operator must choose, because neither is a safe default: only the operator knows a floor, and 16
+//! digits can permanently overflow applications' columns.
 
-/// Fencing tokens stay below this number, up to which floating-point numbers are exact. As a time, it is in 2255.
+/// Fencing tokens stay below this number, up to which floating-point numbers are exact. As a timestamp, it falls in
+/// 2255.
 const TOKENS_END: u64 = 1 << 53;
-/// Greatest time by which a backup may be in the future, µs.
+/// How far in the future a backup may be dated, in µs.
 const CLOCK_SKEW_MAX_US: u64 = 60_000_000;
-/// Greatest lead of a token over the clock that counts as a difference between two good clocks, µs.
+/// How far a token may be ahead of the clock and still count as skew between two good clocks, in µs.
 const LEAD_MAX_US: u64 = 2_000_000;
-/// Least assumed age of a source, µs. A directory does not say when its member fell behind.
+/// Minimum assumed age of a source, in µs. A directory does not record when its member fell behind.
 const AGE_MIN_US: u64 = 3_600_000_000;
 
-/// The greatest token of a source.
+/// The highest token in a source.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KnownToken {
     pub(super) token: u64,
-    /// Time at which it was the cluster's greatest token, in µs since 1970, if that is known.
+    /// When it was the cluster's highest token, in µs since 1970, if known.
     pub(super) at_us: Option<u64>,
 }
 
-/// What the operator asks for.
+/// What the operator requested.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct TokenChoice {
     /// 0 without `--token-floor`.
     pub(super) floor: u64,
-    /// Whether the operator has passed `--small-tokens`.
+    /// Whether the operator passed `--small-tokens`.
     pub(super) is_small: bool,
     /// Whether the old cluster had counter tokens, and the operator has not chosen a kind for the new one.
     pub(super) is_undecided: bool,
@@ -69,8 +70,8 @@ pub(super) fn last_op_before(
         ));
     }
 
-    // The wall-clock time is above the lost tokens only if this host's clock is not behind. A source from the future
-    // shows that it is behind. The operator must then give the bound as `--token-floor`, where 0 means none.
+    // The wall-clock time is only above the lost tokens if this host's clock is not behind, and a source from the
+    // future shows that it is. The operator must then supply the bound with `--token-floor`, where 0 means none.
     let latest_plausible_us = now_us.saturating_add(CLOCK_SKEW_MAX_US);
     let is_clock_behind = sources.iter().any(|source| source.at_us > Some(latest_plausible_us));
     if is_clock_behind && floor == 0 {
@@ -92,14 +93,14 @@ pub(super) fn last_op_before(
     Ok((op, lead_warning(op, now_us)))
 }
 
-/// Returns an upper bound for the tokens that the old cluster has granted after the states of the sources.
+/// Returns an upper bound on the tokens that the old cluster issued after the sources' states.
 fn bound_of_lost_tokens(sources: &[KnownToken], now_us: u64) -> u64 {
     let mut bound = now_us;
     for source in sources {
         let at_us = source.at_us.unwrap_or(now_us).min(now_us);
         let was_ahead_of_clock = source.token > at_us.saturating_add(LEAD_MAX_US);
         if was_ahead_of_clock {
-            // At most one op has followed in each µs.
+            // At most one op per µs can have followed.
             let age_us = (now_us - at_us).max(AGE_MIN_US);
             bound = bound.max(source.token.saturating_add(age_us));
         }

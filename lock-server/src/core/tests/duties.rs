@@ -1,4 +1,4 @@
-//! What a primary has to do in time: ticks, revokes, and notices of grants.
+//! A primary's time-critical duties: ticks, revokes and grant notices.
 
 use std::assert_matches;
 use std::time::Duration;
@@ -234,7 +234,7 @@ fn a_client_that_connects_later_gets_the_notice_of_its_grant_until_it_acknowledg
 
 #[test]
 fn after_a_failover_the_waiter_learns_of_its_grant_by_asking() {
-    // L11: a new primary does not derive notices of grants.
+    // L11: a new primary does not derive grant notices.
     let mut primary = Primary::new();
     let [holder, waiter] = [primary.open(1, 60_000), primary.open(2, 60_000)];
     let held = token(&primary.acquire(holder, "a", X));
@@ -266,7 +266,7 @@ fn a_holder_of_very_many_wanted_locks_gets_all_revokes_in_pages_and_then_again()
         assert!(told == names, "{} names, each once, in three calls", told.len());
         assert_eq!(primary.calls.len(), 3);
         primary.calls.clear();
-        // The next round begins 250 ms after the end of this one.
+        // The next round begins 250 ms after this one ends.
         primary.run_until(ms(265));
     }
 }

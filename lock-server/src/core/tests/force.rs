@@ -1,4 +1,4 @@
-//! Locks that an operator takes by force (L23).
+//! Locks that an operator forcibly releases (L23).
 
 use lock_protocol::{
     Command, FencingToken, ForcedGrant, Notice, Outcome, Query, QueryAnswer, Refusal, Requeued, SessionId,
@@ -194,7 +194,7 @@ fn a_session_with_very_many_forced_grants_is_told_all_and_further_force_is_refus
     }
     let force = lock_protocol::ForceRelease { name: name(&format!("{FORCED_MAX:03}")), token: last, now: true };
     let reply = primary.apply(&Op::ForceRelease(force));
-    // All releases must give the same reply, and people see a clearer text.
+    // All versions must give the same reply, while users see a clearer message.
     let in_reply = format!("at most {FORCED_MAX} tenures of a session are ended by force and not confirmed");
     assert_eq!(reply, Reply::Busy(in_reply));
     assert_listed("limit", answers::forced(&reply.encode()));

@@ -1,8 +1,7 @@
-//! Leases over random pauses, outages and failovers: no lease ends before its client expects it.
+//! Leases under random pauses, outages and failovers: no lease expires earlier than its client expects.
 //!
-//! The client counts from the sending of the last keep-alive that was answered, without a margin
-//! and with the primary's clock. So in production the margin has to cover only the difference
-//! between two clocks.
+//! The client counts from when it sent the last keep-alive that was answered, with no margin and using the primary's
+//! clock. In production, the margin therefore only has to cover the difference between two clocks.
 
 use std::time::Duration;
 
@@ -16,8 +15,7 @@ use crate::core::machine::Op;
 const RUNS: u64 = 150;
 const STEPS: u64 = 250;
 
-/// Runs one client. Returns by how much a lease ended too early at worst, and how many leases
-/// ended.
+/// Runs one client. Returns the most by which any lease expired too early, and how many leases expired.
 fn run(seed: u64, bug: Option<fn(&mut Op)>) -> (Duration, u64) {
     let mut random = Random(seed);
     let mut primary = Primary::new();
@@ -34,7 +32,7 @@ fn run(seed: u64, bug: Option<fn(&mut Op)>) -> (Duration, u64) {
         match random.below(12) {
             0..4 => sent.push((primary.keep_alive(session), primary.now)),
             4..8 => primary.run_until(primary.now + ms(random.below(lease_ms / 2))),
-            // The primary is paused. Keep-alives arrive meanwhile.
+            // The primary is paused while keep-alives arrive.
             8 => {
                 primary.due();
                 primary.now += ms(random.below(2 * lease_ms));
@@ -72,7 +70,7 @@ fn run(seed: u64, bug: Option<fn(&mut Op)>) -> (Duration, u64) {
     (early, deaths)
 }
 
-/// A tick takes long. Keep-alives arrive meanwhile. Then the tick is executed or rejected.
+/// A tick takes a long time, during which keep-alives arrive. It is then executed or rejected.
 fn tick_slowly(
     primary: &mut Primary,
     random: &mut Random,
@@ -111,8 +109,8 @@ fn a_tick_that_counts_its_time_twice_is_caught() {
     assert!((0..RUNS).any(|seed| run(seed, Some(count_twice)).0 > Duration::ZERO));
 }
 
-/// An operator takes a lock by force at a random time. Returns by how much the next session held it
-/// too early, and whether it held it.
+/// An operator forcibly releases a lock at a random time. Returns how much too early the next session held it, and
+/// whether it held it at all.
 fn run_forced(seed: u64, bug: Option<fn(&mut Op)>) -> (Duration, bool) {
     let mut random = Random(seed);
     let mut primary = Primary::new();
@@ -138,8 +136,7 @@ fn run_forced(seed: u64, bug: Option<fn(&mut Op)>) -> (Duration, bool) {
         }
         primary.sweep();
         let passed = primary.holders("a") == [next];
-        // An answer that was sent when the lock passed on may reach the holder a little later. So
-        // it still counts.
+        // An answer sent just as the lock was passed on may reach the holder a little later, so it still counts.
         for (stamp, answer) in std::mem::take(&mut primary.answers) {
             let at = sent.iter().find(|(other, _)| *other == stamp).expect("it was sent").1;
             let Ok(renewed) = answer else { continue };

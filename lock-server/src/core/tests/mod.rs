@@ -1,5 +1,5 @@
-//! Scenarios of a primary: its cores and the machine together, with a clock that the test moves.
-//! [`rules`] has short scenarios for many rules. L numbers are those of the rules in `lock-protocol`:
+//! Scenarios for a primary, which run its cores and the machine together on a clock that the test controls. [`rules`]
+//! has short scenarios for many rules. The L numbers refer to the rules in `lock-protocol`:
 //!
 //! - L1, L4, L5: [`leases`], [`duties`].
 //! - L3, L7: `sessions`.
@@ -13,7 +13,7 @@
 //! - L26, L27: [`watches`].
 //! - L33, L35: [`permits`].
 //!
-//! Names without a link are test scripts of the machine.
+//! Names without a link are the machine's scripted tests.
 
 mod duties;
 mod force;
@@ -57,8 +57,7 @@ pub(crate) fn token(outcome: &Outcome) -> FencingToken {
     }
 }
 
-/// A primary whose ops are committed at once, with clients that answer every call unless `is_deaf`
-/// is set.
+/// A primary whose ops commit immediately, with clients that answer every call unless `is_deaf` is set.
 pub(crate) struct Primary {
     pub(crate) machine: Machine,
     pub(crate) ticker: Ticker<u64>,
@@ -156,7 +155,7 @@ impl Primary {
         self.ask(session, Command::Release { name: name(text), token, requeue: None })
     }
 
-    /// Takes a lock by force.
+    /// Forcibly releases a lock.
     pub(crate) fn force(&mut self, text: &str, token: FencingToken, now: bool) -> Vec<ForcedGrant> {
         match self.apply(&Op::ForceRelease(ForceRelease { name: name(text), token, now })) {
             Reply::Forced(ended) => ended,
@@ -175,7 +174,7 @@ impl Primary {
         self.machine.holders_of(&name(text))
     }
 
-    /// A keep-alive arrives. Returns its stamp.
+    /// Delivers a keep-alive, and returns its stamp.
     pub(crate) fn keep_alive(&mut self, session: SessionId) -> u64 {
         self.stamp += 1;
         let keep_alive = KeepAlive { session, stamp: self.stamp, floor: RequestNumber(1) };
@@ -221,13 +220,13 @@ impl Primary {
         }
     }
 
-    /// Rejects the tick under way.
+    /// Rejects the tick in flight.
     pub(crate) fn reject(&mut self, rejection: Rejection) {
         let refused = self.ticker.rejected(rejection);
         self.answers.extend(refused.into_iter().map(|(stamp, refusal)| (stamp, Err(refusal))));
     }
 
-    /// Lets time pass with ticks, without sweeps.
+    /// Lets time pass with ticks but no sweeps.
     pub(crate) fn run_until(&mut self, end: Duration) {
         loop {
             let due = self.due();
@@ -254,7 +253,7 @@ impl Primary {
         }
     }
 
-    /// When the session dies without further keep-alives, with a resolution of 10 ms.
+    /// When the session dies if it sends no more keep-alives, to a resolution of 10 ms.
     pub(crate) fn dies_at(&mut self, session: SessionId) -> Duration {
         let end = self.now + Duration::from_secs(120);
         while self.machine.lives(session) && self.now < end {
@@ -263,7 +262,7 @@ impl Primary {
         self.now
     }
 
-    /// Another member becomes primary. It has the state from a snapshot, and nothing else.
+    /// Another member becomes primary, with nothing but the state from a snapshot.
     pub(crate) fn fail_over(&mut self) {
         let mut machine = Machine::default();
         machine.restore(&self.machine.snapshot()).expect("own snapshot");

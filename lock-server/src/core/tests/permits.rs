@@ -1,11 +1,11 @@
-//! Scenarios of permits and marks.
+//! Scenarios for permits and marks.
 
 use lock_protocol::{Command, ForceRelease, Marked, Outcome, Period, PermitSize, SetMark};
 
 use super::{Primary, X, name, token};
 use crate::core::machine::{Op, Reply};
 
-/// A new session asks for this part of a limit of 3.
+/// A new session asks for this weight out of a limit of 3.
 fn acquire(primary: &mut Primary, weight: u32) -> Outcome {
     let session = primary.open(primary.machine.applied().into(), 60_000);
     let size = PermitSize::new(3, weight).expect("within the limit");

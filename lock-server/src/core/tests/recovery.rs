@@ -1,4 +1,4 @@
-//! Recovery of a dead session by a live session of its group (L25).
+//! Recovery of a dead session by a live session in its group (L25).
 
 use std::assert_matches;
 
@@ -31,7 +31,7 @@ impl Primary {
         self.open_with(nonce, lease_ms, 0, true)
     }
 
-    /// The token with which this session has to recover the dead one, if it was told so.
+    /// The token with which this session must recover the dead one, if it has been told to.
     pub(super) fn recovery_of(&self, session: SessionId, dead: SessionId) -> Option<RecoveryToken> {
         self.told(session).iter().find(|told| told.session == dead).map(|told| told.token)
     }
@@ -67,8 +67,7 @@ impl Primary {
     }
 }
 
-/// A session that died while it held "a", one that waits for "a", and the first and second live
-/// session of the group.
+/// A session that died while holding "a", one that is waiting for "a", and the group's first and second live sessions.
 fn dead_and_wanted() -> (Primary, [SessionId; 4], FencingToken) {
     let mut primary = Primary::new();
     let dead = primary.open_in_group(1, 2_000);

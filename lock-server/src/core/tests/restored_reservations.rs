@@ -1,4 +1,4 @@
-//! Reservations across a restore, which the simulator does not have.
+//! Reservations across a restore, which the simulator does not cover.
 
 use lock_protocol::reservation::{ReservationAnswer, ReservationCall, Take, Term};
 use rsm::StateMachine;
@@ -6,7 +6,8 @@ use rsm::StateMachine;
 use super::{ms, name};
 use crate::core::machine::{Machine, Op, Reply};
 
-/// L44: the old cluster has guaranteed a lock after the backup. Another holder asks the restored cluster at once.
+/// L44: the old cluster guaranteed a lock after the backup, and another holder immediately asks the restored cluster
+/// for it.
 #[test]
 fn l44_a_restored_cluster_does_not_promise_a_lock_twice() {
     let mut old = Machine::default();

@@ -1,4 +1,4 @@
-//! Short scenarios for the rules of leases, requests, queues and revokes.
+//! Short scenarios for the rules on leases, requests, queues and revokes.
 
 use lock_protocol::{Command, FencingToken, LockSet, Notice, Outcome, RecoveryStep, RequestNumber, SessionId};
 use rsm::StateMachine;
@@ -6,8 +6,7 @@ use rsm::StateMachine;
 use super::{Primary, S, X, ms, name, token};
 use crate::core::machine::Op;
 
-/// L1: the primary is paused for 8 s. A keep-alive that was sent in the pause arrives before the
-/// next tick.
+/// L1: the primary is paused for 8 s. A keep-alive sent during the pause arrives before the next tick.
 #[test]
 fn l1_a_keep_alive_that_is_sent_in_a_pause_gets_its_whole_lease() {
     let mut primary = Primary::new();
@@ -61,7 +60,7 @@ fn l4_an_outage_does_not_end_a_lease() {
     assert!(primary.dies_at(session) >= healed + ms(10_000 - 2 * 1_000 - 500));
 }
 
-/// L1: a keep-alive arrives while a tick is under way.
+/// L1: a keep-alive arrives while a tick is in flight.
 #[test]
 fn l1_a_tick_does_not_answer_a_keep_alive_that_arrived_after_it_was_closed() {
     let mut primary = Primary::new();
@@ -74,7 +73,7 @@ fn l1_a_tick_does_not_answer_a_keep_alive_that_arrived_after_it_was_closed() {
     assert!(primary.answer_to(stamp).is_none());
 }
 
-/// L7: a keep-alive arrives after the lease has ended, before the sweep.
+/// L7: a keep-alive arrives after the lease has expired, but before the sweep.
 #[test]
 fn l7_a_keep_alive_does_not_revive_a_dead_session() {
     let mut primary = Primary::new();
@@ -86,7 +85,7 @@ fn l7_a_keep_alive_does_not_revive_a_dead_session() {
     assert!(!primary.answer_to(stamp).is_some_and(Result::is_ok));
 }
 
-/// L7: the lock is released after a waiter's lease has ended, before the sweep.
+/// L7: the lock is released after a waiter's lease has expired, but before the sweep.
 #[test]
 fn l7_a_dead_waiter_is_not_granted_the_lock() {
     let mut primary = Primary::new();
@@ -142,7 +141,7 @@ fn l20_a_repeated_release_gets_the_same_answer_after_a_snapshot() {
     assert_eq!(primary.number(session, 1, 9, release), first);
 }
 
-/// L11: the notice of a grant is lost, and the waiter asks again.
+/// L11: a grant notice is lost, and the waiter asks again.
 #[test]
 fn l11_a_repeated_acquire_is_no_longer_queued_after_its_grant() {
     let mut primary = Primary::new();
@@ -240,7 +239,7 @@ fn a_late_release_does_not_end_a_later_grant() {
     assert!(!primary.holders("a").is_empty());
 }
 
-/// L23: an operator takes a lock by force while its holder is live and another session waits.
+/// L23: an operator forcibly releases a lock while its holder is live and another session is waiting.
 #[test]
 fn l23_a_forced_lock_stays_blocked_until_its_holder_knows() {
     let mut primary = Primary::new();
@@ -251,7 +250,7 @@ fn l23_a_forced_lock_stays_blocked_until_its_holder_knows() {
     assert_eq!(primary.holders("a"), [holder]);
 }
 
-/// L23: the holder's next keep-alive is answered after an operator has taken its lock by force.
+/// L23: the holder's next keep-alive is answered after an operator has forcibly released its lock.
 #[test]
 fn l23_the_renewal_of_a_forced_holder_reports_the_forced_release() {
     let mut primary = Primary::new();
@@ -265,7 +264,7 @@ fn l23_the_renewal_of_a_forced_holder_reports_the_forced_release() {
     assert!(answer.as_ref().expect("the session lives").notices.contains(&told));
 }
 
-/// L16: the primary fails before it has told the holder that another session waits.
+/// L16: the primary fails before telling the holder that another session is waiting.
 #[test]
 fn l16_a_new_primary_sends_the_revokes_of_the_old_one() {
     let mut primary = Primary::new();
@@ -279,7 +278,7 @@ fn l16_a_new_primary_sends_the_revokes_of_the_old_one() {
     assert_ne!(told(&primary, holder, held), 0);
 }
 
-/// L16: the call with a revoke is lost.
+/// L16: the call that carries a revoke is lost.
 #[test]
 fn l16_a_lost_revoke_is_repeated() {
     let mut primary = Primary::new();
@@ -323,7 +322,7 @@ fn a_revoke_names_the_grant_of_its_own_session() {
     assert_ne!(told(&primary, first, held), 0);
 }
 
-/// How often the holder was asked to give up this grant, by a call or an answer to a keep-alive.
+/// How many times the holder was asked to give up this grant, by a call or a keep-alive response.
 fn told(primary: &Primary, session: SessionId, grant: FencingToken) -> usize {
     let renewed = primary.answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
     let notices = renewed.flat_map(|renewed| renewed.notices.clone()).chain(primary.heard(session));
@@ -353,8 +352,7 @@ fn l25_the_lock_of_a_dead_session_waits_for_its_recovery() {
     assert_lock_is_retained(|primary| primary.open_in_group(1, 500));
 }
 
-/// L25: the first recoverer declines. Then it reports the recovery as done, although the second one
-/// has it now.
+/// L25: the first recoverer declines, and then reports the recovery as done even though it now belongs to the second.
 #[test]
 fn l25_a_late_recovery_report_frees_no_lock() {
     let mut primary = Primary::new();

@@ -1,4 +1,4 @@
-//! Scenarios of a client that watches locks.
+//! Scenarios for a client that watches locks.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::core::primary::ChangeLog;
 struct Watcher {
     log: ChangeLog<()>,
     position: WatchPosition,
-    /// The state that it has read, with all changes since.
+    /// The state that it has read, with all changes since then applied.
     view: BTreeMap<LockName, WatchedLock>,
     events: Vec<LockEvent>,
 }
@@ -31,7 +31,7 @@ impl Watcher {
         watcher
     }
 
-    /// Fetches all changes until now. Reads the state again if some are missing.
+    /// Fetches all changes so far, and reads the state again if any are missing.
     fn fetch(&mut self, machine: &mut Machine, now: Duration) {
         self.log.append(machine.take_changes());
         for _ in 0..3 {
@@ -54,7 +54,7 @@ impl Watcher {
     }
 }
 
-/// All locks, without their times.
+/// All locks, without their timestamps.
 fn state(machine: &Machine) -> BTreeMap<LockName, WatchedLock> {
     let (mut locks, _) = machine.watched_page("", None, 1000);
     for lock in &mut locks {

@@ -1,4 +1,4 @@
-//! A widely held lock: each of its holders has to be told that another session waits.
+//! A widely held lock, each of whose holders must be told that another session is waiting.
 
 use std::assert_matches;
 

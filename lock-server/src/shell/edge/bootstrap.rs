@@ -1,4 +1,4 @@
-//! The calls of `lockctl init`. [`BootstrapPolicy`] has the rule.
+//! The calls made by `lockctl init`. See [`BootstrapPolicy`] for the rule.
 
 use lock_protocol::Refusal;
 use rsm_service::BootstrapPolicy;
@@ -11,14 +11,14 @@ use crate::shell::program::PROGRAM;
 impl Service {
     pub(super) async fn on_may_bootstrap(&self) -> Result<bool, Refusal> {
         let _turn = self.query_turn().await;
-        // A member of `lock-server dev` is meant to create a cluster, so `lockctl status` shall not warn of it.
+        // A `lock-server dev` member is meant to create a cluster, so `lockctl status` should not warn about it.
         let look = |application: &mut LockApplication| {
             application.bootstrap == BootstrapPolicy::Automatic && !PROGRAM.has_parent()
         };
         self.edge.handle.visit(look).await.ok_or_else(overloaded)
     }
 
-    /// `code` is empty if the operator has given none.
+    /// `code` is empty if the operator did not provide one.
     pub(super) async fn on_allow_bootstrap(&self, code: String) -> Result<(), Refusal> {
         self.caller.may(Action::Members, "")?;
         let has_cluster = self.edge.handle.status().view.is_some();

@@ -1,4 +1,4 @@
-//! The handler that ends a session for an operator (L38).
+//! The handler that ends a session on behalf of an operator (L38).
 
 use lock_protocol::{Evicted, ForceRelease, Refusal, SessionId};
 
@@ -20,10 +20,10 @@ impl Service {
         }
     }
 
-    /// Rejects a forced release that only the end of the holder's session can make safe (L25).
+    /// Rejects a forced release that can only be made safe by ending the holder's session (L25).
     ///
     /// A forced release runs neither the holder's revoke hook nor a recovery, so the next holder would miss its
-    /// unfinished work. The answer cannot change before the op, because a token belongs to one grant.
+    /// unfinished work. The answer cannot change before the op runs, because a token belongs to a single grant.
     pub(super) async fn check_no_recovery_is_skipped(&self, force: &ForceRelease) -> Result<(), Refusal> {
         let name = force.name.clone();
         let token = force.token;

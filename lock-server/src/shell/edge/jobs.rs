@@ -78,7 +78,7 @@ impl Service {
         answers::recorded(&self.submit_one(op).await?)
     }
 
-    /// Removes who ran the job, unless the client may list it.
+    /// Hides who ran the job, unless the client may list it.
     fn visible(&self, mut begun: Begun) -> Begun {
         let taken = if let Marked::Taken(mark) = &mut begun.marked { Some(mark) } else { None };
         for mark in taken.into_iter().chain(begun.latest.as_mut().map(|job| &mut job.run)) {
@@ -103,7 +103,7 @@ fn check_schedule(schedule: &Schedule) -> Result<(), Refusal> {
     }
 }
 
-/// Refuses a period that begins too far in the future. Its mark would suppress all runs until then.
+/// Rejects a period that begins too far in the future, since its mark would suppress all runs until then.
 fn check_lead(period: Period, now: Duration) -> Result<(), Refusal> {
     let lead = Duration::from_millis(period.from_ms()).saturating_sub(now);
     match lead <= PERIOD_LEAD_MAX {

@@ -26,7 +26,7 @@ impl Service {
         self.read_page(move |application| application.list(&listing)).await?
     }
 
-    /// A page of the sessions of the client's identity. Only the last page can be empty.
+    /// A page of the sessions that belong to the client's identity. Only the last page can be empty.
     async fn own_sessions(&self, mut after: Option<SessionId>) -> Result<Listed, Refusal> {
         let own = self.caller.identity();
         loop {
@@ -60,7 +60,7 @@ impl Service {
         self.read_page(move |application| application.machine().nestings(after)).await
     }
 
-    /// Reads from a state that is not older than the call.
+    /// Reads from a state that is at least as recent as the call.
     pub(super) async fn read_page<T: Send + 'static>(
         &self,
         read: impl FnOnce(&mut LockApplication) -> T + Send + 'static,
@@ -71,8 +71,8 @@ impl Service {
         self.edge.handle.visit(read).await.ok_or_else(|| Refusal::Busy("this member is overloaded".into()))
     }
 
-    /// Submits an op that changes nothing. When it is executed, this member is still the primary,
-    /// and its state is not older than the call.
+    /// Submits an op that changes nothing. Its execution proves that this member is still the primary, and that its
+    /// state is at least as recent as the call.
     pub(super) async fn confirm_primary(&self) -> Result<(), Refusal> {
         answers::answer(&self.submit_one(Op::Read(Query::Kept { after: None, limit: 1 })).await?).map(drop)
     }

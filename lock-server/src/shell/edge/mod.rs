@@ -1,4 +1,4 @@
-//! The connections of clients: their requests, and the notices for their sessions.
+//! Client connections: their requests, and the notices for their sessions.
 
 pub(crate) mod access;
 mod auxiliary;
@@ -57,10 +57,10 @@ use crate::shell::tick::{KeepAlives, not_serving};
 use crate::shell::watches::{Watcher, Watches};
 pub(crate) use sessions::ATTACHES_MAX;
 
-/// Most queries that are under way in the log, over all connections.
+/// Maximum number of queries in flight in the log, across all connections.
 pub(crate) const QUERIES_MAX: usize = 16;
 
-/// What all connections share.
+/// State shared by all connections.
 pub(crate) struct Edge {
     pub(crate) handle: Handle,
     pub(crate) callbacks: Arc<Callbacks>,
@@ -72,32 +72,31 @@ pub(crate) struct Edge {
     pub(crate) counters: Arc<Counters>,
     pub(crate) connections: Arc<ConnectionCounters>,
     pub(crate) members: Arc<MemberWatch>,
-    /// Limits queries to [`QUERIES_MAX`], so that they leave time of the replica thread to other
-    /// requests.
+    /// Limits queries to [`QUERIES_MAX`], so that the replica thread has time left for other requests.
     pub(crate) queries: Semaphore,
     pub(crate) pulse: watch::Receiver<Pulse>,
     pub(crate) watches: Arc<Watches>,
     pub(crate) revoker: Outlet<RevokerEvent>,
     pub(crate) retryer: Outlet<RetryerEvent>,
-    /// Present if clients have certificates.
+    /// Set if clients have certificates.
     pub(crate) tls: Option<wire::Tls>,
     pub(crate) access: Option<Access>,
     /// See `owners.rs`.
     pub(crate) owners: Bindings<CertificateNames>,
     pub(crate) seats: Arc<Seats>,
     pub(crate) resources: Arc<Resources>,
-    /// Limits requests to attach sessions to [`ATTACHES_MAX`].
+    /// Limits attach requests to [`ATTACHES_MAX`].
     pub(crate) attaches: Semaphore,
     pub(crate) rounds: AllRounds,
     pub(crate) refusal_log: Arc<RefusalLog>,
     pub(crate) preferred: PreferredPrimaries,
-    /// Whether this member has the setting `forward-listen`.
+    /// Whether `forward-listen` is set on this member.
     pub(crate) forwards: bool,
-    /// The setting `forward-spares`.
+    /// The `forward-spares` setting.
     pub(crate) allows_forwarded_spares: bool,
 }
 
-/// What the calls of one connection share.
+/// State shared by the calls on one connection.
 struct Visitor {
     edge: Arc<Edge>,
     caller: Caller,
@@ -109,12 +108,12 @@ struct Visitor {
     mailbox: Arc<Mailbox>,
     share: ConnectionShare,
     watcher: Watcher,
-    /// Closed when the client has gone.
+    /// Closed when the client disconnects.
     presence: watch::Receiver<()>,
 }
 
 impl Visitor {
-    /// Ends a wait when the client goes. Otherwise the connection would keep its seat and its watches.
+    /// Aborts a wait when the client disconnects. Otherwise the connection would keep its seat and its watches.
     async fn while_present<T>(&self, wait: impl Future<Output = Result<T, Refusal>>) -> Result<T, Refusal> {
         let mut presence = self.presence.clone();
         tokio::select! {
@@ -124,9 +123,9 @@ impl Visitor {
         }
     }
 
-    /// Makes a member with a stuck replica thread look like a hung process. A client takes any answer as a sign of life,
-    /// and would stay with a primary that the others have replaced. Closing the connection would cost a handshake if the
-    /// member is only slow.
+    /// Makes a member with a stuck replica thread look like a hung process. A client takes any answer as a sign of
+    /// life, and would otherwise stay with a primary that the others have replaced. Closing the connection instead
+    /// would cost a handshake if the member is merely slow.
     async fn hold_answer_while_stuck(&self) {
         let Edge { members, handle, .. } = &*self.edge;
         drop(self.while_present(members.wait_while_stuck(handle).map(Ok)).await);
@@ -135,8 +134,8 @@ impl Visitor {
 
 impl Drop for Edge {
     fn drop(&mut self) {
-        // Only tells the threads to end. It does not wait for them, because the revoker may wait
-        // for the replica thread.
+        // Only tell the threads to stop. Do not wait for them, because the revoker may be waiting for the replica
+        // thread.
         self.revoker.end();
         self.retryer.end();
     }
@@ -152,11 +151,12 @@ impl Clients for Edge {
         Ok(())
     }
 
-    /// Answers the calls of one connection until it ends.
+    /// Serves one connection's calls until it closes.
     async fn serve(self: &Arc<Self>, connection: Connection) {
         let names = self.names(&connection);
         let caller = self.caller(names.clone());
-        // While these two values live, the connection counts for the limits of its identity and its forwarding member.
+        // While these two values are alive, the connection counts towards the limits of its identity and its forwarding
+        // member.
         let share = self.resources.shares.join(self.tls.is_some().then(|| caller.identity().into()));
         let _forwarded = connection.forwarder().map(|host| self.resources.forwarders.join(host));
 
@@ -166,14 +166,14 @@ impl Clients for Edge {
             caller: caller.clone(),
             is_forwarded: connection.is_forwarded(),
         });
-        // With TLS, all connections of one identity share a limit on the bytes that they read before other tasks run.
-        // So a client gains nothing from more connections. Without TLS, each connection has its own limit.
+        // With TLS, all of an identity's connections share a limit on the bytes that they read before yielding to other
+        // tasks, so a client gains nothing from more connections. Without TLS, each connection has its own limit.
         let connection = connection.with_read_share(share.reads());
         let watcher = Watcher::new(&self.watches);
-        // `present` is dropped when the client has gone, which ends the waits in `Visitor::while_present`.
+        // `present` is dropped when the client disconnects, which aborts the waits in `Visitor::while_present`.
         let (present, presence) = watch::channel(());
-        // Once the connection has a session, `seat` counts it for the limit on such connections. `rounds` passes its
-        // ops to the replica in batches. `mailbox` keeps its notices until the client fetches them.
+        // Once the connection has a session, `seat` counts it towards the limit on such connections. `rounds` passes
+        // its ops to the replica in batches, and `mailbox` keeps its notices until the client fetches them.
         let edge = Arc::clone(self);
         let seat = Arc::new(self.seats.seat());
         let rounds = self.rounds.of_this_thread(&self.handle);
@@ -182,13 +182,14 @@ impl Clients for Edge {
         let visitor =
             Arc::new(Visitor { edge, caller, names, refusals, rounds, presence, seat, mailbox, share, watcher });
 
-        // The fast path: a submission whose checks need no wait is submitted as soon as it is read, without a handler.
-        // It does not count as a call under way, so it needs a seat, which keeps the connection from being closed.
+        // Fast path: a submission whose checks do not have to wait is submitted as soon as it is read, without a
+        // handler. It does not count as a call in flight, so it needs a seat, which keeps the connection from being
+        // closed.
         let shortcut = |request, arrival: Arrival<'_, _>, span: &Span| match request {
             Extended::Base(LockServiceRequest::Submit { submission })
                 if visitor.seat.is_taken() && visitor.is_ready_for(&submission) =>
             {
-                // The span stays open until the answer.
+                // The span stays open until the answer is sent.
                 let responder = arrival.responder();
                 let open_span = span.clone();
                 Shortcut::Taken(visitor.submit_now(submission, span, |outcomes| {
@@ -199,8 +200,8 @@ impl Clients for Edge {
             request => Shortcut::NotTaken(request),
         };
 
-        // Each other call gets a handler. `Added` has the calls that are not part of the trait `LockService`.
-        // The first `serve` makes tarpc's dispatcher for that trait, and the second one executes the request.
+        // Every other call gets a handler. `Added` holds the calls that are not part of the `LockService` trait. The
+        // first `serve` creates tarpc's dispatcher for that trait, and the second one executes the request.
         let answer = |context, request, call| {
             let service = Service { visitor: Arc::clone(&visitor), call };
             let visitor = &visitor;
@@ -267,7 +268,8 @@ impl Edge {
         self.owners.tidy(&self.handle);
     }
 
-    /// Number of sessions that existed when this member began to serve, while they may come back.
+    /// Number of sessions that existed when this member became the active primary, for as long as they may still
+    /// reconnect.
     fn earlier_sessions(&self) -> usize {
         let serving = self.pulse.borrow().serving;
         serving
@@ -275,12 +277,12 @@ impl Edge {
             .map_or(0, |serving| serving.sessions)
     }
 
-    /// Whether a client with these names is known to own the session. Without TLS, each client does.
+    /// Whether a client with these names is known to own the session. Without TLS, every client does.
     fn is_owner(&self, session: SessionId, names: Option<&CertificateNames>) -> bool {
         names.is_none() || self.owners.lock().get(&session) == names
     }
 
-    /// Refuses a request for another client's session; see `owners.rs`.
+    /// Rejects a request for another client's session; see `owners.rs`.
     async fn check_owner(&self, session: SessionId, names: Option<&CertificateNames>) -> Result<(), Refusal> {
         if self.is_owner(session, names) {
             return Ok(());
@@ -304,7 +306,7 @@ impl Edge {
         self.access.as_ref().map_or(0, Access::generation)
     }
 
-    /// Refuses a request unless this member serves as primary.
+    /// Rejects a request unless this member is the active primary.
     fn check_serving(&self) -> Result<(), Refusal> {
         match self.refusal_now() {
             Some(refusal) => Err(refusal),
@@ -312,7 +314,7 @@ impl Edge {
         }
     }
 
-    /// The refusal for a request that needs a serving primary; `None` if this member is one.
+    /// The refusal for a request that needs an active primary, or `None` if this member is one.
     fn refusal_now(&self) -> Option<Refusal> {
         self.pulse.borrow().serving.is_none().then(|| not_serving(&self.handle))
     }

@@ -7,27 +7,27 @@ use rsm::{Identity, Status};
 
 use super::Edge;
 
-/// Longest time for which a request waits for the next primary. It is shorter than the time after
-/// which most clients give up a dial: one second, or a fifth of the lease. A client that knows many
-/// servers gives up earlier.
+/// How long a request waits for the next primary at most. This is shorter than most clients' dial timeout, which is one
+/// second or a fifth of the lease. A client that knows many servers gives up sooner.
 const NEXT_PRIMARY_MAX: Duration = Duration::from_millis(800);
 /// The wait is at most the shortest lease divided by this number.
 const NEXT_PRIMARY_PART: u32 = 10;
-/// The same two limits for an attach, whose client asks the other members meanwhile. They match the time for which it
+/// The same two limits for an attach, whose client asks the other members in the meantime. They match how long it
 /// trusts a new connection (L32).
 const ATTACH_MAX: Duration = Duration::from_secs(3);
 const ATTACH_PART: u32 = 5;
-/// Longest wait for the next view while the primary seems to work.
+/// Maximum wait for the next view while the primary appears healthy.
 const NEXT_VIEW_MAX: Duration = Duration::from_millis(100);
 /// A backup does not wait for the next view if its view is younger than this.
 const NEW_VIEW: Duration = Duration::from_secs(1);
 
 impl Edge {
-    /// Holds an attach until this member can serve it, or can name a primary that it does not miss. A refusal would only
-    /// make the client ask again, and if CPU time is short, those calls keep the members from finishing their election.
+    /// Holds an attach until this member can serve it, or can point to a primary that it is still hearing from. A
+    /// refusal would only make the client ask again, and when CPU time is short, those calls keep the members from
+    /// finishing their election.
     ///
-    /// It first waits briefly for the next view. A client often notices the end of a primary before this member does,
-    /// and would be sent back to it.
+    /// It first waits briefly for the next view, because a client often notices that a primary is gone before this
+    /// member does, and would be sent back to it.
     pub(super) async fn wait_for_next_primary(&self) {
         if self.pulse.borrow().serving.is_some() {
             return;
@@ -44,8 +44,8 @@ impl Edge {
         drop(tokio::time::timeout(self.attach_limit(), both).await);
     }
 
-    /// Whether this member has not heard from the primary of its view, and that view is not new. It may be cut off,
-    /// so it must not send clients to that primary. The clients of a large cluster would wait there for a long time.
+    /// Whether this member has not heard from its view's primary, and that view is not new. The member may be cut off,
+    /// so it must not send clients to that primary, where the clients of a large cluster would wait for a long time.
     pub(super) fn misses_primary(&self) -> bool {
         self.pulse.borrow().serving.is_none() && !self.handle.status().serving && self.handle.view_age() >= NEW_VIEW
     }
@@ -59,8 +59,8 @@ impl Edge {
         }
     }
 
-    /// Waits while the primary has failed and the next one does not serve yet. Otherwise each client
-    /// would ask all members again and again, and would find the next primary late.
+    /// Waits while the primary has failed and the next one is not active yet. Otherwise every client would keep polling
+    /// all members, and would find the next primary late.
     pub(super) async fn wait_for_primary(&self) {
         if self.pulse.borrow().serving.is_none() {
             let mut changes = self.handle.status_changes();
@@ -80,7 +80,7 @@ impl Edge {
         })
     }
 
-    /// Longest wait for the next primary.
+    /// Maximum wait for the next primary.
     fn wait_limit(&self) -> Duration {
         let lease = self.pulse.borrow().shortest_lease;
         lease.map_or(NEXT_PRIMARY_MAX, |lease| NEXT_PRIMARY_MAX.min(lease / NEXT_PRIMARY_PART))

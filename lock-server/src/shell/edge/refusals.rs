@@ -1,5 +1,5 @@
-//! What happens to each refusal on its way to a client: it is counted, a denial is logged, and a forwarded
-//! connection gets no hint.
+//! Handles each refusal on its way to a client: counts it, logs it if it is a denial, and strips the hint on a
+//! forwarded connection.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,16 +12,16 @@ use super::access::Caller;
 use crate::core::primary::wording::UsedUpQuota;
 use crate::shell::metrics::Counters;
 
-/// Each identity gets at most one line in this time, so that no client fills the disk or hides another one.
+/// Each identity gets at most one log line per period, so that no client can fill the disk or drown out another.
 const LOG_PERIOD: Duration = Duration::from_secs(60);
-/// Most identities that get a line in one period.
+/// Maximum number of identities logged in one period.
 const LOGGED_IDENTITIES_MAX: usize = 100;
 
-/// The identities whose refusals were logged in the current period, and its start.
+/// The identities whose refusals have been logged in the current period, and when it started.
 #[derive(Default)]
 pub(crate) struct RefusalLog(Mutex<(BTreeSet<String>, Option<Instant>)>);
 
-/// The refusals of one connection.
+/// Handles one connection's refusals.
 pub(super) struct Refusals {
     pub(super) counters: Arc<Counters>,
     pub(super) log: Arc<RefusalLog>,
@@ -31,7 +31,7 @@ pub(super) struct Refusals {
 }
 
 impl Refusals {
-    /// Takes the answer to a call.
+    /// Processes the answer to a call.
     pub(super) fn answer<T>(&self, answer: Result<T, Refusal>) -> Result<T, Refusal> {
         match &answer {
             Err(Refusal::Denied(reason)) => self.log(reason),
@@ -41,7 +41,7 @@ impl Refusals {
         self.counters.answer(answer).map_err(|refusal| self.hide_hint_if_forwarded(refusal))
     }
 
-    /// Takes the outcomes of a submission.
+    /// Processes the outcomes of a submission.
     pub(super) fn outcomes(&self, outcomes: &[Outcome]) {
         self.counters.outcomes(outcomes);
         let reason = outcomes.iter().find_map(|outcome| match outcome {
@@ -52,7 +52,7 @@ impl Refusals {
         reason.into_iter().for_each(|reason| self.log(reason));
     }
 
-    /// Removes the primary's address from a refusal for a forwarded client. It does not count the refusal.
+    /// Removes the primary's address from a refusal for a forwarded client, without counting the refusal.
     pub(super) fn hide_hint_if_forwarded(&self, refusal: Refusal) -> Refusal {
         match refusal {
             Refusal::NotPrimary { .. } if self.is_forwarded => Refusal::NotPrimary { hint: None },

@@ -1,11 +1,10 @@
-//! Turns the requests of a session into ops, and adds them to a round.
+//! Turns a session's requests into ops, and adds them to a round.
 //!
-//! A submission joins the next round as soon as it is read. If a check needs an answer of the replica, the call
-//! first waits for that. Then it takes the same path.
+//! A submission joins the next round as soon as it is read. If a check needs an answer from the replica, the call waits
+//! for that first, and then takes the same path.
 //!
-//! A *submission* has the requests of one session in one call. A *round* has the ops that one network thread passes to
-//! the replica together. Ops first need *room* in their client's share of the queue, and each [`Lane`] has its own
-//! room.
+//! A *submission* is one session's requests in one call. A *round* is the ops that one network thread passes to the
+//! replica together. Ops first need *room* in their client's share of the queue, and each [`Lane`] has its own room.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -33,7 +32,7 @@ type Wait = BoxFuture<'static, ()>;
 struct Arrived {
     submission: Submission,
     at: Instant,
-    /// Number of its acquires.
+    /// Number of acquires in it.
     acquires: u64,
     span: Span,
 }
@@ -47,14 +46,14 @@ struct Ops {
 }
 
 impl Visitor {
-    /// Whether this submission passes [`Service::check`] without a wait or a refusal.
+    /// Whether this submission passes [`Service::check`] without waiting or being rejected.
     pub(super) fn is_ready_for(&self, submission: &Submission) -> bool {
         self.edge.pulse.borrow().serving.is_some()
             && commands::bounded(submission).is_ok()
             && self.edge.is_owner(submission.session, self.names.as_ref())
     }
 
-    /// Submits the requests, for which [`Visitor::is_ready_for`] is true.
+    /// Submits requests for which [`Visitor::is_ready_for`] is true.
     pub(super) fn submit_now(
         self: &Arc<Self>,
         submission: Submission,
@@ -68,15 +67,15 @@ impl Visitor {
         let edge = &self.edge;
         let Submission { session, requests, .. } = &submission;
         edge.keep_alives.hear();
-        // At debug level, so that it costs one comparison if no collector receives it.
+        // Use debug level, so that the span costs one comparison if no collector is listening.
         let span =
             tracing::debug_span!(parent: call, "submit", %session, requests = requests.len(), view = edge.view());
         let acquires = edge.counters.commands(requests.iter().map(|request| &request.command));
         Arrived { submission, at: Instant::now(), acquires, span }
     }
 
-    /// Applies the access rules, and adds the ops to a round. `respond` gets an outcome for each request, also for a
-    /// denied one. Returns a wait that the caller must poll, if there is no room for the ops yet.
+    /// Applies the access rules, and adds the ops to a round. `respond` gets an outcome for every request, including
+    /// denied ones. If there is no room for the ops yet, returns a wait that the caller must poll.
     fn submit_checked(
         self: &Arc<Self>,
         Arrived { mut submission, at, acquires, span }: Arrived,
@@ -99,8 +98,8 @@ impl Visitor {
         })
     }
 
-    /// Encodes one op for each request. A denied request becomes a withdrawal, because it can repeat an acquire that
-    /// was queued while a rule allowed it.
+    /// Encodes one op per request. A denied request becomes a withdrawal, because it may be repeating an acquire that
+    /// was queued while a rule still allowed it.
     fn encode(&self, submission: Submission, tickets: &Tickets, denied: &[Option<Outcome>]) -> Ops {
         let Submission { session, floor, requests } = submission;
         let quota = self.caller.quota().lock_entries;
@@ -116,8 +115,8 @@ impl Visitor {
 
     /// Adds the ops to a round when there is room for them. `then` gets their replies.
     ///
-    /// A client may exit as soon as its release is written (C2), which can cancel this call. So ops that free
-    /// something wait for room in a task. The backlog of the connection limits these tasks.
+    /// A client may exit as soon as its release is written (C2), which can cancel this call, so ops that free something
+    /// wait for room in a separate task. The connection's backlog bounds the number of these tasks.
     fn join_round(
         self: &Arc<Self>,
         Ops { lane, commands, frees }: Ops,
@@ -155,7 +154,7 @@ impl Service {
         answer_after(self.visitor.submit_checked(arrived, &tickets, |outcomes| drop(send.send(outcomes))), answer).await
     }
 
-    /// The checks that can wait. [`Visitor::is_ready_for`] must know each of them.
+    /// The checks that may have to wait. [`Visitor::is_ready_for`] must account for each of them.
     async fn check(&self, submission: &Submission, uses: &[(RequestNumber, TicketUse)]) -> Result<Tickets, Refusal> {
         self.edge.wait_for_primary().await;
         commands::bounded(submission)?;
@@ -171,8 +170,8 @@ impl Service {
     pub(super) async fn submit_encoded(&self, lane: Lane, command: Vec<u8>) -> Result<Vec<u8>, Refusal> {
         self.edge.keep_alives.hear();
         self.edge.wait_for_primary().await;
-        // Rule 8 of a restore. The client tries its other endpoints. It gets no hint, because the active cluster may
-        // be an unrelated one.
+        // Restore rule 8. The client tries its other endpoints, and gets no hint because the active cluster may be an
+        // unrelated one.
         if self.edge.old_members.is_beside_active_cluster() {
             return Err(Refusal::NotPrimary { hint: None });
         }
@@ -191,7 +190,7 @@ async fn answer_after<T>(wait: Option<Wait>, answer: oneshot::Receiver<Result<T,
     answer.await.unwrap_or(Err(Refusal::Unknown))
 }
 
-/// Encodes the op of an allowed request. `quota` limits the lock entries of the session's owner.
+/// Encodes the op for an allowed request. `quota` limits the lock entries of the session's owner.
 fn encode_request(
     session: SessionId,
     floor: RequestNumber,
@@ -208,7 +207,7 @@ fn encode_request(
     }
 }
 
-/// An acquire of a ticket's text would succeed, but would not get the parked lock.
+/// Acquiring a ticket string as a lock name would succeed, but would not get the parked lock.
 fn deny_tickets_as_names(requests: &mut [Request], denied: &mut [Option<Outcome>]) {
     for (Request { command, .. }, denied) in requests.iter_mut().zip(denied) {
         if !matches!(command, Command::Acquire { .. } | Command::AcquireAll { .. }) {
@@ -225,7 +224,7 @@ fn deny_tickets_as_names(requests: &mut [Request], denied: &mut [Option<Outcome>
     }
 }
 
-/// A denied acquire that was granted before keeps its grant, because the client may use it already.
+/// A denied acquire that was granted earlier keeps its grant, because the client may already be using it.
 fn after_withdrawals(denied: Vec<Option<Outcome>>, executed: Vec<Outcome>) -> Vec<Outcome> {
     let both = denied.into_iter().zip(executed);
     let outcomes = both.map(|(denial, outcome)| match denial {

@@ -11,12 +11,12 @@ use crate::core::primary::answers;
 use crate::core::primary::wording::reword;
 
 impl Service {
-    /// Checks that the caller may make this call, submits it as one op, and returns the answer of the lock table.
+    /// Checks that the caller may make this call, submits it as one op, and returns the lock table's answer.
     pub(super) async fn on_reservation(&self, call: ReservationCall) -> Result<ReservationAnswer, Refusal> {
         call.check().map_err(Refusal::Invalid)?;
         self.edge.wait_for_primary().await;
 
-        // Operators lock a client out with this quota, and these calls need no session.
+        // Operators use this quota to lock a client out, and these calls need no session.
         if self.caller.quota().sessions == Some(0)
             && matches!(call, ReservationCall::Take(_) | ReservationCall::Extend { .. })
         {
@@ -24,7 +24,7 @@ impl Service {
             return Ok(ReservationAnswer::LimitReached(message));
         }
 
-        // Each lane has its own room in the queue of ops, so waiting acquires do not hold up a release.
+        // Each lane has its own room in the op queue, so waiting acquires do not hold up a release.
         let lane = match &call {
             ReservationCall::Take(take) => {
                 self.may_take(take).await?;
@@ -38,7 +38,7 @@ impl Service {
                 self.check_owner(*session).await?;
                 Lane::Acquire
             }
-            // Like a release, the end of a reservation is always allowed.
+            // Like a release, freeing a reservation is always allowed.
             ReservationCall::Free { .. } | ReservationCall::Find { .. } => Lane::Release,
         };
 
@@ -62,7 +62,8 @@ impl Service {
         Ok(answer)
     }
 
-    /// Submits the call as one op. `quota` is the most lock entries that the caller's identity may have afterwards.
+    /// Submits the call as one op. `quota` is the maximum number of lock entries that the caller's identity may have
+    /// afterwards.
     async fn submit_reservation(
         &self,
         lane: Lane,
@@ -90,15 +91,16 @@ impl Service {
             return Err(self.caller.foreign_take_over(&old));
         }
 
-        // A take-over within one identity is the only way to a new reservation that needs no more lock entries, so a
-        // quota of 0 rules out all others. If it applies, the old reservation has ended, and the caller tries again.
+        // A take-over within one identity is the only way to get a new reservation without more lock entries, so a
+        // quota of 0 rules out all others. If the quota is hit, the old reservation has ended, and the caller tries
+        // again.
         match self.submit_reservation(Lane::Acquire, ReservationCall::Take(take), Some(0)).await? {
             ReservationAnswer::LimitReached(_) => Ok(ReservationAnswer::InUse { is_reserved: false }),
             answer => Ok(answer),
         }
     }
 
-    /// A take needs `acquire` even for a free lock, so that a missing rule shows before the first wait.
+    /// A take requires `acquire` even for a free lock, so that a missing rule is noticed before the first wait.
     async fn may_take(&self, take: &Take) -> Result<(), Refusal> {
         for name in take.names.iter().map(LockName::as_str) {
             if name.parse::<Ticket>().is_ok() {
@@ -123,14 +125,14 @@ impl Service {
 
     /// Refuses to extend the caller's own reservation if the access rules do not let it reserve that name.
     async fn may_extend(&self, id: SessionId) -> Result<(), Refusal> {
-        // With the right for all names, the reservation's name need not be read.
+        // With permission for all names, there is no need to read the reservation's name.
         if self.caller.may(Action::Reserve, "").is_ok() {
             return Ok(());
         }
         let found = self.read_page(move |application| application.machine().reservation(id)).await?;
         match found {
             Some(own) if own.identity == self.caller.identity() => self.caller.may(Action::Reserve, own.name.as_str()),
-            // The lock table decides about an unknown reservation, and about one of another identity.
+            // Leave an unknown reservation, or another identity's, for the lock table to handle.
             _ => Ok(()),
         }
     }

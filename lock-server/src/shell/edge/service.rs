@@ -1,9 +1,9 @@
-//! The handlers of client requests.
+//! The handlers for client requests.
 //!
-//! Why it is right: a handler has no state. It submits ops, waits, and turns the replies into
-//! answers (see [`answers`]). A cancel may drop a handler at any point, but the ops that it submitted
-//! are executed anyway. Requests that the access rules or the owner of the session (`owners.rs`)
-//! forbid are refused here, before the log, so all members execute the same ops.
+//! Why this is safe: handlers are stateless. A handler submits ops, waits, and turns the replies into answers (see
+//! [`answers`]). A cancel may drop it at any point, but the ops that it submitted are executed anyway. Requests that
+//! are forbidden by the access rules or by session ownership (`owners.rs`) are rejected here, before they reach the
+//! log, so all members execute the same ops.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -31,11 +31,11 @@ use crate::shell::edge::access::{Action, check_size};
 use crate::shell::metrics::Request;
 use crate::shell::watches::{Collected, Kind as WatchKind, WatchCall, Watchers};
 
-/// Most sessions of a client that no access rule allows anything. It gets a few, because clients of earlier
-/// versions report a denied acquire as such, but a denied open as an outage.
+/// Maximum number of sessions for a client that no access rule allows to do anything. It gets a few, because older
+/// clients report a denied acquire as such, but report a denied open as an outage.
 const SESSIONS_WITHOUT_RIGHTS: u64 = 16;
 
-/// The handler of one request.
+/// The handler for one request.
 #[derive(Clone)]
 pub(super) struct Service {
     pub(super) visitor: Arc<Visitor>,
@@ -83,7 +83,7 @@ impl LockService for Service {
 
     async fn fetch_mail(self, _: Context, in_use: Vec<u64>) -> Result<Mail, Refusal> {
         self.mailbox.on_answers(&in_use);
-        // The wait is long, and the list can have the size of a frame.
+        // The wait is long, and the list can be as large as a frame.
         drop(in_use);
         self.wait_for_mail().await
     }
@@ -156,26 +156,26 @@ impl LockService for Service {
         self.count(Request::Recovery, work).await
     }
 
-    /// Returns the member's status. Its text `waits_for` also says why the member refuses new sessions, which is called
-    /// an *obstacle*, and whether its disk is full.
+    /// Returns the member's status. Its `waits_for` text also says why the member is rejecting new sessions (an
+    /// *obstacle*), and whether its disk is full.
     async fn status(self, _: Context) -> MemberStatus {
         self.edge.counters.request(Request::Status);
         let mut status = self.edge.members.status(&self.edge.handle);
 
         let mut obstacle = Obstacle::find(&self.edge.pulse.borrow(), &self.edge.handle.status(), &self.edge.seats);
         // A restored cluster grants no locks while its *old members*, which have not joined it yet, could form another
-        // cluster. A serving primary must never omit that obstacle. An old member that reads the status would conclude
-        // that its own cluster is replaced, and stay stopped (rule 5 in `core/restore`).
+        // cluster. An active primary must never omit that obstacle, or an old member that reads the status would
+        // conclude that its own cluster has been replaced, and stay stopped (rule 5 in `core/restore`).
         //
         // `Obstacle::find` is not enough, because it returns `None` if the member has stopped serving since `status`
-        // was read. It also does not name an old member that runs in another cluster.
+        // was read. It also does not mention an old member that is running in another cluster.
         if status.role == lock_protocol::Role::Primary
             && let Some(old) = self.edge.old_members.last()
         {
             obstacle = Some(Obstacle::OldMembers(old));
         }
 
-        // Only a serving member reports an obstacle. For any other, `serving` already shows that it grants no locks.
+        // Only an active member reports an obstacle. For any other, `serving` already shows that it grants no locks.
         let mut reasons = Vec::new();
         if status.serving
             && let Some(obstacle) = obstacle
@@ -327,9 +327,9 @@ impl LockService for Service {
         self.edge.about.clone()
     }
 
-    /// Makes an operator's change of the members, and logs the result. Returns the number of the view that has it.
+    /// Applies an operator's membership change and logs the result. Returns the number of the view that includes it.
     async fn change_members(self, _: Context, change: MemberChange) -> Result<u64, Refusal> {
-        // This check comes first, because the log line repeats the address.
+        // This check comes first, because the log line echoes the address.
         if let MemberChange::Add { address, .. } | MemberChange::Replace { address, .. } = &change {
             self.refusals.answer(check_size("an address", address, ADDRESS_MAX_BYTES))?;
         }
@@ -370,14 +370,14 @@ impl Service {
         mail.map_err(|refusal| self.refusals.hide_hint_if_forwarded(refusal))
     }
 
-    /// Checks the caller's rights and the rules of a restore, and passes the change to the replica.
+    /// Checks the caller's permissions and the restore rules, and passes the change to the replica.
     async fn on_change_members(&self, change: MemberChange) -> Result<u64, Refusal> {
         self.caller.may_change(&change)?;
 
         let handle = &self.edge.handle;
         let view = match change {
             MemberChange::Add { member, address, witness } => {
-                // A new voter could end the wait of a restored cluster, but takes no host from the old cluster.
+                // A new voter could end a restored cluster's wait without taking a host away from the old cluster.
                 self.check_old_members().map_err(Refusal::Invalid)?;
                 let kind = if witness { Kind::Witness } else { Kind::Replica };
                 handle.change(Change::Add { member: MemberId(member), address, kind }).await
@@ -401,12 +401,12 @@ impl Service {
         })
     }
 
-    /// Waits until this client may have another query under way. Other requests do not wait for queries.
+    /// Waits until this client may have another query in flight. Other requests do not wait for queries.
     pub(super) async fn query_turn(&self) -> impl Send {
         (self.visitor.share.query_turn().await, self.edge.queries.acquire().await)
     }
 
-    /// Takes the place of a watch whose page is about to be read.
+    /// Reserves a place for a watch whose page is about to be read.
     pub(super) async fn begin_watch(&self, kind: WatchKind, prefix: &str) -> Result<WatchCall<'_>, Refusal> {
         self.edge.wait_for_primary().await;
         self.edge.check_serving()?;
@@ -428,7 +428,8 @@ impl Service {
 
     /// Opens a session. Its nonce proves that the session belongs to this client.
     async fn open_session(&self, mut open: Open, options: SessionOptions) -> Result<Opened, Refusal> {
-        // The state cuts these texts in the same way, but only after they have taken room in the log.
+        // The state machine truncates these strings in the same way, but only after they have taken up space in the
+        // log.
         for text in [&mut open.identity.client, &mut open.identity.host] {
             text.truncate(text.floor_char_boundary(IDENTITY_MAX_BYTES));
             text.shrink_to_fit();
@@ -438,13 +439,14 @@ impl Service {
         self.edge.check_serving()?;
         self.check_old_members().map_err(Refusal::Busy)?;
 
-        // The number of connections with sessions is limited. Each of them has a seat.
+        // The number of connections with sessions is limited, and each of them takes a seat.
         if let Err(refusal) = self.visitor.seat.take_for_open(self.edge.earlier_sessions()) {
             self.edge.connections.turned_away(TurnedAway::Full);
             return Err(refusal);
         }
 
-        // A client without any right is not denied at once, but gets a small quota; see `SESSIONS_WITHOUT_RIGHTS`.
+        // A client without any permissions is not denied outright, but gets a small quota; see
+        // `SESSIONS_WITHOUT_RIGHTS`.
         let mut quota = self.caller.quota();
         let denial = self.caller.may_anything("open a session").err();
         if denial.is_some() {
@@ -457,7 +459,7 @@ impl Service {
             Ok(opened) => opened,
             Err(refusal) => {
                 self.visitor.seat.refused();
-                // The missing right is the real cause, and not the quota that stands for it.
+                // The real cause is the missing permission, not the quota that stands in for it.
                 return Err(denial.unwrap_or(refusal));
             }
         };
@@ -469,7 +471,7 @@ impl Service {
         Ok(opened)
     }
 
-    /// Returns a line for the operator if this member is the primary of a cluster that waits for old members.
+    /// Returns a message for the operator if this member is the primary of a cluster that is waiting for old members.
     pub(super) fn check_old_members(&self) -> Result<(), String> {
         let pulse = *self.edge.pulse.borrow();
         if pulse.serving.is_some()
@@ -480,7 +482,7 @@ impl Service {
         Ok(())
     }
 
-    /// Refuses a removal that could let a restored cluster serve beside a member that runs in another cluster.
+    /// Rejects a removal that could let a restored cluster serve while a member is running in another cluster.
     async fn check_removal(&self) -> Result<(), Refusal> {
         match self.edge.old_members.ask().await {
             Some(old) if old.running.is_some() => {
@@ -494,8 +496,8 @@ impl Service {
         self.edge.check_owner(session, self.names.as_ref()).await
     }
 
-    /// Counts the request, and its refusal if there is one. Without the box, every call would take the
-    /// memory of the largest one.
+    /// Counts the request, and its refusal if there is one. Without the box, every call would take as much memory as
+    /// the largest one.
     pub(super) fn count<T>(
         &self,
         request: Request,

@@ -1,5 +1,5 @@
-//! The sessions of one connection: it attaches them, renews them together, lists their waits, and
-//! fetches their notices.
+//! The sessions on one connection: attaching them, renewing them together, listing their waits, and fetching their
+//! notices.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,8 +16,8 @@ use crate::core::machine::{WaitsReader, version_of};
 use crate::core::primary::{FEW_NOTICES, Renewal, RetryerEvent, RevokerEvent, within_one_answer};
 use crate::shell::application::LockApplication;
 
-/// Most requests to attach sessions or list waits that wait for the replica thread. When all clients
-/// reconnect, a larger number would delay the messages of members.
+/// Maximum number of attach and list-waits requests that can wait for the replica thread. When all clients reconnect at
+/// once, a higher number would delay the messages between members.
 pub(crate) const ATTACHES_MAX: usize = 16;
 
 /// A session with a longer lease renews less often than every 3 s, so it is told when notices get lost.
@@ -31,32 +31,32 @@ enum Found {
     Attached {
         has_notices: bool,
     },
-    /// The session has ended, or has another nonce.
+    /// The session has ended, or has a different nonce.
     Gone,
-    /// This member has not executed the op with the session's number.
+    /// This member has not yet executed the op with the session's number.
     Later,
 }
 
 impl Service {
-    /// Makes this connection the receiver of the sessions' notices. Returns for each session whether it was attached,
-    /// which requires that it exists and that the proof has its nonce.
+    /// Makes this connection the receiver of the sessions' notices. Returns whether each session was attached, which
+    /// requires that it exists and that the proof has its nonce.
     pub(super) async fn attach_sessions(&self, proofs: Vec<SessionProof>) -> Result<Vec<bool>, Refusal> {
         let edge = &self.edge;
         check_count(proofs.len())?;
-        // During a failover, a short wait lets this member serve the call or name the new primary.
+        // During a failover, a short wait lets this member serve the call or point to the new primary.
         edge.wait_for_next_primary().await;
-        // A member that does not hear from its primary may have an outdated view. So this refusal names no primary.
+        // A member that is not hearing from its primary may have an outdated view, so this refusal includes no hint.
         if edge.misses_primary() {
             return Err(Refusal::ViewChanging);
         }
 
         let proofs: Arc<[SessionProof]> = proofs.into();
         let was_stuck = edge.handle.silent_for() >= STUCK_AFTER;
-        // `find` also attaches each session whose proof is right.
+        // `find` also attaches each session whose proof is valid.
         let (mut found, silence) = self.find(&proofs).await?;
         if was_stuck || silence >= STUCK_AFTER || found.contains(&Found::Later) {
-            // A replaced primary lacks the newest sessions, and must not draw clients away from its successor. After
-            // the confirmation, this member has every session that was opened before the call.
+            // A replaced primary is missing the newest sessions, and must not draw clients away from its successor.
+            // After the confirmation, this member has every session that was opened before the call.
             self.confirm_primary().await?;
             (found, _) = self.find(&proofs).await?;
         }
@@ -64,8 +64,8 @@ impl Service {
         let mut count = 0;
         for (&SessionProof { session, .. }, found) in proofs.iter().zip(&found) {
             let Found::Attached { has_notices } = *found else { continue };
-            // While clients return after a failover, leases run more slowly, so that the others can return in time
-            // (L8). Each connection is reported once: it has no seat (see below) before its first session.
+            // While clients reconnect after a failover, leases run more slowly, so that the rest can reconnect in time
+            // (L8). Each connection is reported only once, because it has no seat (see below) before its first session.
             let is_first_of_connection = count == 0 && !self.visitor.seat.is_taken();
             if is_first_of_connection {
                 let serving = edge.pulse.borrow().serving;
@@ -78,8 +78,8 @@ impl Service {
                 edge.bind(session, names.clone());
             }
             // The retryer resends grants on this connection, and the revoker resends the other notices. If a full queue
-            // drops the event, `give` makes the revoker look for all revokes again. The retryer needs only `nudge`,
-            // which ignores the loss, because the client also checks for its grants itself (L11).
+            // drops the event, `give` makes the revoker rederive all revokes. The retryer only needs `nudge`, which
+            // ignores the loss, because the client also checks for its grants itself (L11).
             edge.retryer.nudge(RetryerEvent::Connected(session));
             if has_notices {
                 edge.revoker.give(RevokerEvent::Connected(session));
@@ -87,7 +87,8 @@ impl Service {
         }
 
         if count > 0 {
-            // A seat counts for the limit on connections with sessions. Existing sessions get one even beyond it.
+            // A seat counts towards the limit on connections with sessions, but existing sessions get one even beyond
+            // it.
             self.visitor.seat.take_for(count);
             // Each attach adds an entry, so the entries of ended sessions must be removed from time to time.
             edge.callbacks.tidy(&edge.handle);
@@ -95,8 +96,8 @@ impl Service {
         Ok(found.into_iter().map(|found| matches!(found, Found::Attached { .. })).collect())
     }
 
-    /// Attaches the sessions on the replica thread. So each notice either exists before, or is sent to
-    /// this connection. Also returns the silence from [`Service::visit_in_turn`].
+    /// Attaches the sessions on the replica thread, so each notice either already exists or is sent to this connection.
+    /// Also returns the silence from [`Service::visit_in_turn`].
     async fn find(&self, proofs: &Arc<[SessionProof]>) -> Result<(Vec<Found>, Duration), Refusal> {
         let proofs = Arc::clone(proofs);
         let callbacks = Arc::clone(&self.edge.callbacks);
@@ -115,8 +116,8 @@ impl Service {
         self.visit_in_turn(look).await
     }
 
-    /// Also returns the longest time for which the replica thread may have been stuck before the visit. The wait for the
-    /// turn does not count, because it is also long at a healthy primary to which all clients reconnect.
+    /// Also returns the longest that the replica thread may have been stuck before the visit. Waiting for a turn does
+    /// not count, because that is also slow on a healthy primary when all clients reconnect.
     async fn visit_in_turn<T: Send + 'static>(
         &self,
         look: impl FnOnce(&mut LockApplication) -> T + Send + 'static,
@@ -130,8 +131,8 @@ impl Service {
         Ok((seen, silence + asked.elapsed()))
     }
 
-    /// Adds the keep-alives to the next tick, and waits for it. Also returns the version of each session's waits, which
-    /// a client compares with that from [`Service::waits_of`] to learn whether its queued acquires have changed.
+    /// Adds the keep-alives to the next tick, and waits for it. Also returns each session's waits version, which a
+    /// client compares with the one from [`Service::waits_of`] to learn whether its queued acquires have changed.
     async fn renewals(&self, keep_alives: Vec<KeepAlive>) -> Result<(Renewals, Vec<Option<WaitsVersion>>), Refusal> {
         let edge = &self.edge;
         check_count(keep_alives.len())?;
@@ -158,7 +159,7 @@ impl Service {
             };
             match answer {
                 Ok((renewal, version)) => {
-                    // The access rules decide which waits are listed, so new rules must give a new version.
+                    // The access rules decide which waits are listed, so new rules must produce a new version.
                     versions.push(version.map(|version| version_of((version.0, edge.rules_generation()))));
                     renewals.push((session, Ok(renewal)));
                 }
@@ -169,7 +170,7 @@ impl Service {
             }
         }
 
-        // A large answer must wait for a permission, which limits the memory of all answers.
+        // A large answer must wait for a permit, which bounds the memory used by all answers.
         if Renewal::are_large(renewals.iter().flat_map(|(_, renewal)| renewal)) {
             self.call.large.take().await;
         }
@@ -189,7 +190,7 @@ impl Service {
     pub(super) async fn waits_of(&self, session: SessionId) -> Result<SessionWaits, Refusal> {
         self.edge.wait_for_primary().await;
         self.check_owner(session).await?;
-        // If the rules change after this, the next renewal reports another version.
+        // If the rules change after this, the next renewal reports a different version.
         let rules = self.edge.rules_generation();
         let (mut reader, mut has_more) = self.read_waits(session, None).await?;
         if has_more {
@@ -210,7 +211,7 @@ impl Service {
         let caller = self.caller.clone();
         let look = move |application: &mut LockApplication| {
             let machine = application.machine();
-            // A replaced primary lacks the newest sessions.
+            // A replaced primary is missing the newest sessions.
             let missing = if machine.has_ended(session) { Refusal::SessionGone } else { Refusal::ViewChanging };
             let mut reader = reader.or_else(|| WaitsReader::new(machine, session)).ok_or(missing)?;
             let is_allowed = |name: &LockName| caller.may(Action::Acquire, name.as_str()).is_ok();
@@ -221,8 +222,8 @@ impl Service {
         page
     }
 
-    /// Waits for notices or questions while this member serves. A view change that keeps the primary does not end the
-    /// wait.
+    /// Waits for notices or questions while this member is the active primary. A view change that keeps the primary
+    /// does not end the wait.
     pub(super) async fn next_mail(&self) -> Result<Mail, Refusal> {
         let edge = &self.edge;
         let mailbox = &self.visitor.mailbox;

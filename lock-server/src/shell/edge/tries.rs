@@ -1,7 +1,8 @@
-//! Tells a try whether its locks are in use (L45).
+//! Tells a try-acquire whether its locks are in use (L45).
 //!
-//! Why it is right: the state only says whom to ask, so it may be outdated. A holder's "yes" is true whoever is the
-//! primary. A reservation has no client to ask, so it counts only in a state that is not older than the call.
+//! Why this is correct: the state only says whom to ask, so it may be out of date. A holder's "yes" is true no matter
+//! who the primary is. A reservation has no client to ask, so it only counts in a state that is at least as recent as
+//! the call.
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ impl Service {
             return Ok(false);
         }
         self.edge.check_serving()?;
-        // The answer leaves out the session's own grants, so it would reveal those of another client's session.
+        // The answer omits the session's own grants, so it could reveal those of another client's session.
         self.check_owner(session).await?;
 
         let locks = Arc::new(locks);

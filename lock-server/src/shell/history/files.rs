@@ -1,4 +1,4 @@
-//! The files of the history: lines of JSON in `START_MS.jsonl`, and the files `clock` and `served`.
+//! The history's files: JSON lines in `START_MS.jsonl`, plus the `clock` and `served` files.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, ErrorKind, Read, Write};
@@ -11,35 +11,35 @@ use serde::{Deserialize, Serialize};
 
 use crate::core::history::{Dropped, Segment, Served};
 
-/// A new file begins when the newest one has this fraction of the history's size.
+/// A new file is started when the newest one reaches the history's size divided by this number.
 const FILES: u64 = 16;
-/// The history leaves this much of the disk to the store, or a tenth of a small disk.
+/// The history leaves this much disk space for the store, or a tenth of a small disk.
 const RESERVE_BYTES: u64 = 256 << 20;
-/// Most bytes that are read of the files `clock` and `served`.
+/// Maximum number of bytes read from the `clock` and `served` files.
 const VALUE_MAX_BYTES: u64 = 1 << 16;
 
-/// A line that says: the lines since the previous such line are all records that ended in this span.
+/// A line stating that the lines since the previous such line include every record that ended in this span.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename = "coverage")]
 pub(super) struct Coverage {
     pub(super) start_ms: u64,
     pub(super) end_ms: u64,
-    /// The exceptions.
+    /// The records that are missing nonetheless.
     #[serde(default, skip_serializing_if = "Dropped::is_empty")]
     pub(super) dropped: Dropped,
-    /// Whether a write has failed, so that any record can be missing.
+    /// Whether a write failed, so that any record may be missing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) failed: bool,
 }
 
 impl Coverage {
-    /// A span without length.
+    /// An empty span.
     pub(super) fn at(time_ms: u64) -> Coverage {
         Coverage { start_ms: time_ms, end_ms: time_ms, ..Coverage::default() }
     }
 }
 
-/// The line of an outage. Versions that do not know its kind skip it.
+/// The line for an outage. Versions that do not know its kind skip it.
 #[derive(Serialize)]
 #[serde(tag = "kind", rename = "outage")]
 pub(super) struct OutageLine {
@@ -47,7 +47,7 @@ pub(super) struct OutageLine {
     pub(super) outage: Outage,
 }
 
-/// A file of records.
+/// A record file.
 #[derive(Debug)]
 pub(super) struct Listed {
     pub(super) start_ms: u64,
@@ -55,7 +55,7 @@ pub(super) struct Listed {
     pub(super) bytes: u64,
 }
 
-/// The files of records, oldest first. Files with other names are left alone.
+/// The record files, oldest first. Files with other names are left alone.
 pub(super) fn list(dir: &Path) -> Vec<Listed> {
     let listed = |entry: fs::DirEntry| {
         let start_ms = entry.file_name().to_str()?.strip_suffix(".jsonl")?.parse().ok()?;
@@ -78,7 +78,7 @@ pub(super) fn choose(dir: &Path, history_bytes: u64, start_ms: u64) -> PathBuf {
     }
 }
 
-/// Appends whole lines. First removes the oldest files, until the lines fit into the history's size.
+/// Appends whole lines, first removing the oldest files until the lines fit within the history's size.
 pub(super) fn append(dir: &Path, history_bytes: u64, path: &Path, lines: &[u8]) -> io::Result<()> {
     if let Err(error) = fs::create_dir(dir)
         && error.kind() != ErrorKind::AlreadyExists
@@ -96,7 +96,7 @@ pub(super) fn append(dir: &Path, history_bytes: u64, path: &Path, lines: &[u8]) 
     }
 
     let mut file = OpenOptions::new().read(true).append(true).create(true).open(path)?;
-    // A crash or a full disk can leave a part of a line, which must not damage the first new one. An empty file leaves
+    // A crash or a full disk can leave a partial line, which must not corrupt the first new one. An empty file leaves
     // `last` unchanged.
     let mut last = *b"\n";
     file.read_at(&mut last, file.metadata()?.len().saturating_sub(1))?;
@@ -123,7 +123,7 @@ pub(super) fn write_clock(dir: &Path, segments: &[Segment]) -> io::Result<()> {
     write_value(&dir.join("clock"), segments)
 }
 
-/// Reads the file `clock`. If it is missing or damaged, the starts of ongoing uses are estimated.
+/// Reads the `clock` file. If it is missing or damaged, the start times of ongoing holds, waits and runs are estimated.
 pub(super) fn read_clock(dir: &Path) -> Vec<Segment> {
     read_value(&dir.join("clock")).unwrap_or_default()
 }
@@ -132,7 +132,7 @@ pub(super) fn write_served(dir: &Path, served: Served) -> io::Result<()> {
     write_value(&dir.join("served"), &served)
 }
 
-/// Reads the file `served`. If it is missing or damaged, this member reports no outage that began before its start.
+/// Reads the `served` file. If it is missing or damaged, this member reports no outage that began before it started.
 pub(super) fn read_served(dir: &Path) -> Option<Served> {
     read_value(&dir.join("served"))
 }

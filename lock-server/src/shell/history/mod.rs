@@ -4,8 +4,8 @@
 //!  machine ──uses──▶ sampler ──batches──▶ writer thread ──▶ files ──▶ query (blocking thread)
 //! ```
 //!
-//! Why it never delays a commit: the replica only puts batches into a bounded queue, and drops them if
-//! the queue is full. No file of the history is flushed.
+//! Why it never delays a commit: the replica only puts batches into a bounded queue, and drops them if the queue is
+//! full. History files are never flushed.
 
 mod files;
 mod outages;
@@ -33,14 +33,14 @@ pub(crate) use outages::OutageReporter;
 pub(crate) use query::Answer;
 use writer::{Message, Writer};
 
-/// Most messages that wait for the writer. They span about 6 s.
+/// Maximum number of messages queued for the writer, about 6 s worth.
 const MESSAGES_MAX: usize = 128;
-/// Most queries that run at once. Further ones wait.
+/// Maximum number of concurrent queries. Further ones wait.
 const QUERIES_MAX: usize = 2;
-/// Longest wait for the writer, in a query and when the member stops.
+/// How long to wait for the writer, during a query and when the member stops.
 const WRITER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the threads of a member share about its history.
+/// The history state that a member's threads share.
 #[derive(Debug)]
 pub(crate) struct History {
     settings: HistorySettings,
@@ -50,7 +50,7 @@ pub(crate) struct History {
     queries: Arc<Semaphore>,
 }
 
-/// Numbers of records since the start of the process.
+/// Record counts since the process started.
 #[derive(Debug, Default)]
 struct Counts {
     written: AtomicU64,
@@ -66,8 +66,8 @@ pub(crate) struct Recording {
 }
 
 impl History {
-    /// Starts the writer. It creates no file before the member has joined a cluster, and it ends with
-    /// the returned value.
+    /// Starts the writer, which creates no files until the member has joined a cluster, and stops when the returned
+    /// value is dropped.
     pub(crate) fn start(data_dir: &Path, settings: HistorySettings) -> std::io::Result<Arc<History>> {
         let dir = data_dir.join("history");
         let counts = Arc::default();
@@ -85,7 +85,7 @@ impl History {
         })
     }
 
-    /// Takes samples until the task is dropped. Then the writer finishes its file.
+    /// Takes samples until the task is dropped, at which point the writer finishes its file.
     pub(crate) async fn keep_sampling(self: Arc<Self>, handle: Handle) {
         struct Finish(Arc<History>);
         impl Drop for Finish {
@@ -102,14 +102,14 @@ impl History {
         }
     }
 
-    /// Numbers of records by their result, for metrics.
+    /// Record counts by result, for metrics.
     pub(crate) fn counts(&self) -> [(&'static str, u64); 3] {
         let Counts { written, dropped, failed } = &*self.counts;
         [("written", written), ("dropped", dropped), ("failed", failed)]
             .map(|(label, count)| (label, count.load(Ordering::Relaxed)))
     }
 
-    /// Waits until the writer has handled all earlier batches. Returns the coverage that is not in a file.
+    /// Waits until the writer has handled all earlier batches. Returns the coverage that is not in a file yet.
     fn ask_writer(&self, message: fn(Sender<Option<Coverage>>) -> Message) -> Option<Coverage> {
         let (reply, answer) = bounded(1);
         self.writer.try_send(message(reply)).ok()?;
@@ -118,7 +118,7 @@ impl History {
 }
 
 impl Recording {
-    /// Passes the ended uses to the writer. Never waits.
+    /// Passes the finished uses to the writer. Never blocks.
     pub(crate) fn sample(&mut self, machine: &mut Machine, role: ObservedRole) {
         let Some(batch) = self.sampler.sample(machine, role, now_ms()) else { return };
         let records = batch.uses.len() as u64 + batch.dropped.count;
@@ -128,7 +128,7 @@ impl Recording {
     }
 }
 
-/// Lets the history and the detector of outages look at the replica.
+/// Lets the history and the outage detector sample the replica.
 pub(crate) async fn sample(handle: &Handle) {
     let status = handle.status();
     let slot = status.view.as_ref().and_then(|view| view.slot(handle.member()));

@@ -1,4 +1,4 @@
-//! Gives clocks to the [`OutageDetector`], and passes its outages to the log, the metrics and the history.
+//! Feeds clock readings to the [`OutageDetector`], and passes its outages to the log, the metrics and the history.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ use crate::core::history::{Clocks, ObservedRole, OutageDetector};
 use crate::core::machine::Machine;
 use crate::shell::metrics::Counters;
 
-/// Belongs to the replica, and never waits. It also works if the history is off, but then it uses no file.
+/// Owned by the replica, and never blocks. It also works when the history is off, but then uses no files.
 #[derive(Debug)]
 pub(crate) struct OutageReporter {
     detector: OutageDetector,

@@ -1,7 +1,7 @@
 //! Answers a query from the ongoing uses and the files, on a thread that may block.
 //!
-//! A *use* is a hold, wait or run. The lock table has the ongoing ones, and the files have a record for each ended one.
-//! A *coverage line* in a file states for which span of time the records are complete. Any other time is a *gap*.
+//! A *use* is a hold, wait or run. The lock table has the ongoing ones, and the files have a record for each finished
+//! one. A *coverage line* in a file states the time span for which the records are complete. Any other time is a *gap*.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -25,16 +25,16 @@ use super::writer::Message;
 use super::{History, now_ms, sample};
 use crate::shell::application::LockApplication;
 
-/// Longest time for reading the ongoing uses.
+/// Time limit for reading the ongoing uses.
 const ONGOING_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Longest time for a whole query. A client waits for 5 s.
+/// Time limit for a whole query. A client waits for 5 s.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(4);
-/// Pause between two slices of ongoing uses, in which the replica executes ops.
+/// Pause between two slices of ongoing uses, during which the replica executes ops.
 const SLICE_PAUSE: Duration = Duration::from_micros(100);
-/// A longer line is damaged.
+/// A line longer than this is damaged.
 const LINE_MAX_BYTES: u64 = 1 << 16;
 
-/// A page, the outages in its span with the oldest first, and the identities of its sessions.
+/// A page, the outages in its span (oldest first), and the identities of its sessions.
 pub(crate) type Answer = (HistoryPage, Vec<Outage>, BTreeMap<SessionId, String>);
 
 impl History {
@@ -49,7 +49,7 @@ impl History {
         let history = Arc::clone(self);
         let handle = handle.clone();
         let reading = tokio::task::spawn_blocking(move || {
-            // The thread goes on if the client cancels its call, so the turn must end here.
+            // The thread keeps running if the client cancels its call, so the turn must be released here.
             let _turn = turn;
             history.read(&handle, &query, selection)
         });
@@ -75,11 +75,11 @@ impl History {
         }
 
         let mut reader = Reader { selection, ..Reader::new(query, began + QUERY_TIMEOUT) };
-        // A sample gives the latest ops their times, and passes the ended uses to the writer.
+        // A sample timestamps the latest ops, and passes the finished uses to the writer.
         runtime.block_on(sample(handle));
 
-        // Each visit to the replica thread reads one slice. The selection moves there and back, so that the visit can
-        // skip the uses that cannot change the answer.
+        // Each visit to the replica thread reads one slice. The selection is moved there and back, so that the visit
+        // can skip uses that cannot change the answer.
         let mut after = None;
         loop {
             let query = query.clone();
@@ -104,7 +104,7 @@ impl History {
         }
         reader.is_cut_short = after.is_some();
 
-        // A use that has ended meanwhile must be in the files before they are read.
+        // Any use that has ended in the meantime must be in the files before they are read.
         runtime.block_on(sample(handle));
         // The writer answers with the coverage that it has not written to a file yet.
         let (page, outages, identities) = reader.finish(&self.dir, self.ask_writer(Message::Ask), now_ms);
@@ -112,7 +112,7 @@ impl History {
     }
 }
 
-/// The keys by which a line is chosen. `number` is the fencing token of a hold, or the op at which a wait or run began.
+/// The keys used to select a line. `number` is the fencing token of a hold, or the op at which a wait or run began.
 #[derive(Deserialize)]
 struct Head<'a> {
     kind: &'a str,
@@ -132,7 +132,7 @@ pub(super) struct Reader<'a> {
     spans: Vec<(u64, u64, Option<GapCause>)>,
     /// The outages in the span. The time limit bounds their number, too.
     outages: Vec<Outage>,
-    /// The identity of each session that has had a record so far. The time limit bounds their number, too.
+    /// The identity of each session seen in a record so far. The time limit bounds their number too.
     identities: BTreeMap<SessionId, String>,
     is_cut_short: bool,
 }
@@ -168,7 +168,7 @@ impl<'a> Reader<'a> {
         let files = files::list(dir);
         let first = files.partition_point(|file| file.start_ms < self.query.since_ms).saturating_sub(1);
         let end = files.partition_point(|file| file.start_ms <= self.query.until_ms).max(first);
-        // Later files have the uses that lasted beyond the span. They matter least if time runs out.
+        // Later files contain the uses that lasted beyond the span. They matter least if time runs out.
         for file in files[first..end].iter().rev().chain(&files[end..]) {
             if let Err(error) = self.read_file(&file.path) {
                 tracing::debug!(%error, "{} cannot be read", file.path.display());
@@ -194,7 +194,7 @@ impl<'a> Reader<'a> {
             }
             match self.read_line(&line) {
                 Ok(Some(mut coverage)) => {
-                    // A damaged line since the previous coverage line can have been a record of this span.
+                    // A damaged line since the previous coverage line may have been a record in this span.
                     coverage.failed |= std::mem::take(&mut is_damaged);
                     self.cover(&coverage);
                 }
@@ -208,7 +208,7 @@ impl<'a> Reader<'a> {
 
     /// Collects the line's record or outage if the query wants it. Returns the content of a coverage line.
     ///
-    /// Lines of unknown kinds are skipped, because a later version can have written them.
+    /// Lines of unknown kinds are skipped, because a later version may have written them.
     fn read_line(&mut self, line: &[u8]) -> serde_json::Result<Option<Coverage>> {
         let head: Head<'_> = serde_json::from_slice(line)?;
         if head.kind == "coverage" {
@@ -218,9 +218,9 @@ impl<'a> Reader<'a> {
             self.outages.push(serde_json::from_slice(line)?);
         }
 
-        // The head is cheap to parse. The whole record is parsed only if it can change the answer. Outages and
-        // unknown lines are skipped here, because `Kind` has only the kinds of uses. `wants_named` skips names that the
-        // client may not list, and numbers outside the requested page.
+        // The head is cheap to parse, and the whole record is only parsed if it can change the answer. Outages and
+        // unknown lines are skipped here, because `Kind` only covers the kinds of uses. `wants_named` skips names that
+        // the client may not list, and numbers outside the requested page.
         if head.name.starts_with(&self.query.prefix)
             && self.selection.wants_named(&head.name, head.number)
             && let Ok(kind) = Kind::deserialize(StrDeserializer::<Error>::new(head.kind))
@@ -236,7 +236,7 @@ impl<'a> Reader<'a> {
         Ok(None)
     }
 
-    /// Adds the span of a coverage line. Joins it with the previous span if they touch and have the same fault.
+    /// Adds a coverage line's span, merging it with the previous span if they touch and have the same fault.
     fn cover(&mut self, coverage: &Coverage) {
         let fault = if coverage.failed {
             Some(GapCause::Disk)
@@ -251,12 +251,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Returns the times from the query's start to `until_ms` for which records can be missing, the oldest first.
+    /// Returns the periods between the query's start and `until_ms` for which records may be missing, oldest first.
     /// `has_older_files` says whether there are files before those that were read.
     fn gaps(&mut self, has_older_files: bool, until_ms: u64) -> Vec<Gap> {
         let mut gaps = Vec::<Gap>::new();
         let mut at_ms = self.query.since_ms;
-        // Moves `at_ms` forward to `to_ms`. With a cause, the time in between is a gap.
+        // Advances `at_ms` to `to_ms`. If a cause is given, the time in between is a gap.
         let mut advance = |to_ms: u64, cause: Option<GapCause>| {
             let end_ms = to_ms.min(until_ms);
             if end_ms > at_ms {
@@ -267,7 +267,7 @@ impl<'a> Reader<'a> {
             }
         };
 
-        // The unread part can have records of any time.
+        // The unread part may have records from any time.
         if self.is_cut_short {
             advance(until_ms, Some(GapCause::Unread));
             return gaps;
@@ -284,7 +284,7 @@ impl<'a> Reader<'a> {
         }
         advance(until_ms, Some(uncovered));
 
-        // The oldest gaps become one. Dropping them would report their time as complete.
+        // Merge the oldest gaps into one. Dropping them would report their time as complete.
         if gaps.len() > GAPS_MAX {
             let excess = gaps.len() - GAPS_MAX;
             gaps[excess].start_ms = gaps[0].start_ms;

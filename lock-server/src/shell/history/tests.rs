@@ -1,4 +1,4 @@
-//! The writer and the reader on real files.
+//! Tests the writer and the reader on real files.
 
 use std::fs;
 use std::time::Instant;
@@ -23,7 +23,7 @@ fn parsed(line: &str) -> Use {
     Use { record, owner: "".into(), start: Moment { op: 0, service_us: 0 }, is_minor: false }
 }
 
-/// A batch of 10 ms with one record.
+/// A 10 ms batch with one record.
 fn batch(name: &str, start_ms: u64) -> Batch {
     let mut one = parsed(&LINE.replace(r#"a \"b\""#, name));
     let end_ms = start_ms + 10;
@@ -37,7 +37,7 @@ fn temporary() -> tempfile::TempDir {
     tempfile::tempdir().expect("a directory")
 }
 
-/// One process that writes these batches and stops.
+/// Simulates one process that writes these batches and exits.
 fn write(dir: &Path, batches: impl IntoIterator<Item = Batch>) {
     let mut writer = Writer::new(dir.into(), SIZE, Arc::default());
     batches.into_iter().for_each(|batch| writer.write(batch));

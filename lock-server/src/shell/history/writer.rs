@@ -1,8 +1,8 @@
 //! The thread that writes the history.
 //!
-//! A *coverage line* states that the records before it are all that ended in a *span* of time, and names the
-//! exceptions. It follows its records in the same file. So the loss of a file, or of a file's end, also removes the
-//! statement that the records are complete.
+//! A *coverage line* states that the records before it include everything that ended in a *span* of time, and lists any
+//! exceptions. It follows its records in the same file, so losing a file, or the end of one, also removes the claim
+//! that the records are complete.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::Counts;
 use super::files::{self, Coverage, OutageLine};
 use crate::core::history::{Batch, Budget, Dropped, Served, Use};
 
-/// Longest span of a coverage line. The gap of a crash begins at most this much too early.
+/// Maximum span of a coverage line. The gap left by a crash begins at most this much too early.
 const IDLE_SPAN_MS: u64 = 60_000;
 /// The same for a span in which uses have ended.
 const BUSY_SPAN_MS: u64 = 10_000;
@@ -27,7 +27,7 @@ pub(super) enum Message {
     Batch(Batch),
     Outage(Outage),
     Served(Served),
-    /// Asks for the coverage that is not written yet.
+    /// Asks for the coverage that has not been written yet.
     Ask(Sender<Option<Coverage>>),
     /// Writes that coverage, and then answers like `Ask`.
     Finish(Sender<Option<Coverage>>),
@@ -39,11 +39,11 @@ pub(super) struct Writer {
     counts: Arc<Counts>,
     budget: Budget,
     began: Instant,
-    /// The span since the last coverage line.
+    /// The time span since the last coverage line.
     open: Option<Coverage>,
-    /// The file with the records of that span.
+    /// The file with that span's records.
     path: Option<PathBuf>,
-    /// Time at which the next coverage line is due.
+    /// When the next coverage line is due.
     due_ms: u64,
     is_failing: bool,
 }
@@ -74,23 +74,23 @@ impl Writer {
         }
     }
 
-    /// Appends the records of a batch, and extends the open span to the batch's end. Closes the span if that is due.
+    /// Appends a batch's records, and extends the open span to the end of the batch. Closes the span if that is due.
     pub(super) fn write(&mut self, batch: Batch) {
         let Batch { start_ms, end_ms, uses, mut dropped, segments } = batch;
 
-        // A batch needs a new span if it is the first of this process, or does not begin where the previous one ended.
-        // Extending the old span would claim that the records of the time in between are complete.
+        // A batch needs a new span if it is this process's first, or does not begin where the previous one ended.
+        // Extending the old span would claim that the records for the time in between are complete.
         let continues_span = self.open.as_ref().is_some_and(|open| open.end_ms == start_ms);
         if !continues_span {
             self.close_span();
-            // A crash can leave a damaged line, for which a query treats the next span in the file as incomplete. So an
-            // empty span is written first, and the damage counts against that one. `close_span` then opens the real
-            // span at `start_ms`.
+            // A crash can leave a damaged line, which makes a query treat the next span in the file as incomplete. An
+            // empty span is therefore written first, so that the damage counts against that one. `close_span` then
+            // opens the real span at `start_ms`.
             self.open = Some(Coverage::at(start_ms));
             self.close_span();
         }
 
-        // The budget limits the rate of writing, so that a flood of records does not push older ones out of the files.
+        // The budget limits the write rate, so that a flood of records does not push older ones out of the files.
         let (lines, records) = self.encode_within_budget(uses, &mut dropped);
         // A dropped record marks its whole span as incomplete. If the open span is still complete, closing it first
         // keeps that mark away from the earlier records.
@@ -126,7 +126,7 @@ impl Writer {
         }
     }
 
-    /// Returns the lines of the uses for which the budget has room, and their number. Adds the others to `dropped`.
+    /// Returns the lines for the uses that fit in the budget, and how many there are. Adds the others to `dropped`.
     fn encode_within_budget(&mut self, uses: Vec<Use>, dropped: &mut Dropped) -> (Vec<u8>, u64) {
         let now_us = u64::try_from(self.began.elapsed().as_micros()).unwrap_or_default();
         let mut lines = Vec::new();
@@ -156,7 +156,7 @@ impl Writer {
     /// Writes the coverage line, and opens the next span at its end. If that fails, the span stays open.
     pub(super) fn close_span(&mut self) {
         let Some(mut open) = self.open.take() else { return };
-        // An operator can delete the file.
+        // An operator may have deleted the file.
         open.failed |= self.path.as_ref().is_some_and(|path| !path.exists());
         let mut line = Vec::new();
         push_line(&mut line, &open);

@@ -1,7 +1,7 @@
-//! The age of the file that the setting `backup-file` names.
+//! The age of the file given by the `backup-file` setting.
 //!
-//! `lockctl snapshot save` replaces a file only by a complete backup. So the age rises with each cause of a
-//! missing backup: a timer that does not run, a refused client, or a full disk.
+//! `lockctl snapshot save` only ever replaces a file with a complete backup, so the age grows whatever the reason for a
+//! missing backup: a timer that does not run, a rejected client, or a full disk.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,12 +12,12 @@ use rsm_service::Page;
 
 use super::families::BACKUP_AGE;
 
-/// Time between two looks at the file. A scrape does not look itself, because a network file system can hang.
+/// Interval between checks of the file. A scrape does not check it directly, because a network file system can hang.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) struct BackupFile {
     path: Option<PathBuf>,
-    /// `None` if the file is missing or cannot be reached.
+    /// `None` if the file is missing or inaccessible.
     modified: Mutex<Option<SystemTime>>,
 }
 
@@ -26,7 +26,7 @@ impl BackupFile {
         Arc::new(BackupFile { path, modified: Mutex::default() })
     }
 
-    /// Looks at the file until the task is dropped.
+    /// Polls the file until the task is dropped.
     pub(crate) async fn follow(self: Arc<Self>) {
         while let Some(path) = self.path.clone() {
             let look = move || std::fs::metadata(path).ok().filter(std::fs::Metadata::is_file)?.modified().ok();
@@ -37,7 +37,7 @@ impl BackupFile {
     }
 
     pub(super) fn write(&self, page: &mut Page) {
-        // A file from the future counts as old, because its time says nothing about the last backup.
+        // A file dated in the future counts as old, because its timestamp says nothing about the last backup.
         let age = self.modified.lock().map(|time| time.elapsed().unwrap_or_else(|ahead| ahead.duration()));
         let seconds = age.map_or("+Inf".into(), |age| age.as_secs().to_string());
         page.labelled(&BACKUP_AGE, "file", self.path.iter().map(|path| (path.display(), &seconds)));

@@ -1,4 +1,4 @@
-//! Counters of the edge: requests, refusals, and calls to clients.
+//! The edge's counters: requests, refusals, and calls to clients.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -45,7 +45,7 @@ label! {
 }
 
 label! {
-    /// Reasons for refusing a request.
+    /// Reasons for rejecting a request.
     pub(crate) Reason {
         NotPrimary = "not_primary",
         ViewChanging = "view_changing",
@@ -67,7 +67,7 @@ label! {
     }
 }
 
-/// All counters of the edge.
+/// All of the edge's counters.
 #[derive(Debug)]
 pub(crate) struct Counters {
     pub(super) requests: Labelled,
@@ -80,7 +80,7 @@ pub(crate) struct Counters {
     pub(crate) outages: Outages,
     /// Grants that holders were asked to give up.
     revokes: AtomicU64,
-    /// Time from reading an acquire to answering it. Only a scrape competes for the mutex.
+    /// Time from reading an acquire to answering it. Only a scrape contends for the mutex.
     acquires: Mutex<Durations>,
 }
 
@@ -113,7 +113,7 @@ impl Counters {
         self.requests.add(request as usize, 1);
     }
 
-    /// Counts the requests of a submission. Returns the number of acquires.
+    /// Counts the requests in a submission. Returns the number of acquires.
     pub(crate) fn commands<'a>(&self, commands: impl Iterator<Item = &'a Command>) -> u64 {
         let mut counts = [0; Request::NAMES.len()];
         for command in commands {
@@ -147,7 +147,7 @@ impl Counters {
         *self.acquires.lock()
     }
 
-    /// Counts the refusal, if the request was refused.
+    /// Counts the refusal, if the request was rejected.
     pub(crate) fn answer<T>(&self, answer: Result<T, Refusal>) -> Result<T, Refusal> {
         if let Err(refusal) = &answer {
             let reason = match refusal {
@@ -168,7 +168,7 @@ impl Counters {
         answer
     }
 
-    /// Counts the refused requests of a submission.
+    /// Counts the rejected requests in a submission.
     pub(crate) fn outcomes(&self, outcomes: &[Outcome]) {
         for outcome in outcomes {
             match outcome {
@@ -180,14 +180,14 @@ impl Counters {
         }
     }
 
-    /// Counts a refused mark.
+    /// Counts a rejected mark.
     pub(crate) fn marked(&self, marked: &Marked) {
         if let Marked::LimitReached { limit } = marked {
             self.limit(limit);
         }
     }
 
-    /// Counts a refusal by the limit or quota with this text.
+    /// Counts a refusal by the limit or quota with this message.
     pub(crate) fn limit(&self, text: &str) {
         self.refusals.add(Reason::LimitReached as usize, 1);
         let Some(UsedUpQuota { key, owner }) = UsedUpQuota::parse(text) else { return };

@@ -1,4 +1,4 @@
-//! The metrics of locks and sessions. docs/reference/metrics.md has the same help texts.
+//! Lock and session metrics. docs/reference/metrics.md repeats the help texts.
 
 rsm_service::families! {
     TERMS: Counter "terms_total" "Number of times this member has become the active primary.";

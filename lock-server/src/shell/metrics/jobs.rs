@@ -1,7 +1,7 @@
-//! Counts the jobs by their state, and names those with a problem.
+//! Counts jobs by state, and identifies those with a problem.
 //!
-//! Whether a job is hung or overdue depends on the wall-clock time, so the state machine cannot count it. With
-//! many jobs, one count takes several scrapes. Each of them reports the last complete count.
+//! Whether a job is hung or overdue depends on wall-clock time, so the state machine cannot count it. With many jobs,
+//! one count spans several scrapes, each of which reports the last complete count.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::named::Named;
 use crate::shell::application::LockApplication;
 use crate::shell::options::metrics_names::ShownNames;
 
-/// Longest time that one scrape spends on the count.
+/// Maximum time that one scrape spends counting.
 const SCRAPE_TIME: Duration = Duration::from_millis(200);
 const STATES: [&str; 7] = ["running", "succeeded", "failed", "lost", "unknown", "hung", "overdue"];
 const PROBLEMS: [&str; 4] = ["failed", "lost", "hung", "overdue"];
@@ -24,7 +24,7 @@ const PROBLEMS: [&str; 4] = ["failed", "lost", "hung", "overdue"];
 #[derive(Default)]
 struct Counts {
     by_state: BTreeMap<&'static str, u64>,
-    /// The value says whether the job has a schedule, so that such jobs are named first.
+    /// The value says whether the job has a schedule, so that scheduled jobs are listed first.
     problems: Named<bool>,
 }
 
@@ -39,13 +39,13 @@ impl Counts {
     }
 }
 
-/// The count that is under way, and the last complete one.
+/// The count in progress, and the last complete one.
 #[derive(Default)]
 pub(crate) struct JobCensus(Mutex<Progress>);
 
 #[derive(Default)]
 struct Progress {
-    /// The period as primary in which the jobs were counted.
+    /// The term as primary in which the jobs were counted.
     term: Option<u64>,
     /// Last job in `partial`.
     after: Option<LockName>,
@@ -54,7 +54,7 @@ struct Progress {
 }
 
 impl JobCensus {
-    /// Writes no samples on a backup, which has no `term`, and until the first count is complete.
+    /// Writes no samples on a backup, which has no `term`, or before the first count is complete.
     pub(super) async fn write(&self, page: &mut Page, handle: &Handle, term: Option<u64>, shown: &ShownNames) {
         let mut progress = self.0.lock().await;
         if progress.term != term {

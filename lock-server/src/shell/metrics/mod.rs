@@ -1,8 +1,7 @@
-//! The metrics of locks, sessions and requests. `rsm-service` adds the others and answers the
-//! monitoring port.
+//! Lock, session and request metrics. `rsm-service` adds the rest and serves the monitoring port.
 //!
-//! The metrics do not slow the service down. An event only increases some numbers. For each page of
-//! metrics, the replica thread is visited once and for a short time.
+//! Metrics do not slow the service down: an event only increments a few numbers, and each metrics page costs one short
+//! visit to the replica thread.
 
 mod backup_file;
 mod counters;

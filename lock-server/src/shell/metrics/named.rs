@@ -1,8 +1,8 @@
-//! Series that name a job or an identity.
+//! Series that are labelled with the name of a job or an identity.
 //!
-//! Clients choose these names, so their number needs a bound. Each kind of problem has its own, so that
-//! a frequent one hides no other. The names can also be confidential ([`ShownNames`]). One series with an empty name
-//! stands for all names that are hidden or beyond the bound, so the alerts still fire for them.
+//! Clients choose these names, so their number must be bounded. Each kind of problem has its own bound, so that a
+//! frequent one does not hide the others. The names can also be confidential ([`ShownNames`]). A single series with an
+//! empty name stands for all names that are hidden or beyond the bound, so alerts still fire for them.
 //!
 //! Events are reported as ages rather than counters, because Prometheus cannot see the first increment of a new series.
 
@@ -14,10 +14,10 @@ use rsm_service::{Family, Page};
 
 use crate::shell::options::metrics_names::ShownNames;
 
-/// Time for which an event has a series. It exceeds the windows of the alerts.
+/// How long an event keeps its series. This is longer than the alerts' windows.
 const EVENT_KEPT: Duration = Duration::from_secs(3600);
 
-/// For each kind, the names with the greatest values.
+/// For each kind, the names with the highest values.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Named<V> {
     shown: ShownNames,
@@ -27,7 +27,7 @@ pub(super) struct Named<V> {
 #[derive(Clone, Debug)]
 struct Kind<V> {
     names: BTreeMap<String, V>,
-    /// Greatest value of the names that are hidden or beyond the bound.
+    /// Highest value among the names that are hidden or beyond the bound.
     rest: Option<V>,
 }
 
@@ -36,10 +36,10 @@ impl<V: Copy + PartialOrd> Named<V> {
         Named { shown, kinds: BTreeMap::new() }
     }
 
-    /// Sets the value of a name. If that exceeds the bound, the name with the least value loses its own series.
+    /// Sets the value for a name. If that exceeds the bound, the name with the lowest value loses its own series.
     pub(super) fn set(&mut self, kind: &'static str, name: &str, value: V) {
         let kind = self.kinds.entry(kind).or_insert(Kind { names: BTreeMap::new(), rest: None });
-        // The series with the empty name is that of the rest.
+        // The series with the empty name is reserved for the rest.
         if name.is_empty() || !self.shown.includes(name) {
             return kind.add_to_rest(value);
         }
@@ -59,7 +59,7 @@ impl<V: Copy + PartialOrd> Named<V> {
 }
 
 impl<V: Copy + PartialOrd> Kind<V> {
-    /// Removes the name with the least value. Among equal values, the lowest names stay.
+    /// Removes the name with the lowest value. Among equal values, the names that sort first are kept.
     fn move_least_to_rest(&mut self) {
         let least = self.names.iter().reduce(|least, next| if next.1 <= least.1 { next } else { least });
         let Some((name, &value)) = least else { return };
@@ -76,8 +76,8 @@ impl<V: Copy + PartialOrd> Kind<V> {
     }
 }
 
-/// The latest event of each name. The series are ages, because Prometheus cannot see the first increase
-/// of a new counter.
+/// The latest event for each name. The series are ages, because Prometheus cannot see the first increase of a new
+/// counter.
 #[derive(Debug)]
 pub(super) struct Events(Mutex<Named<Instant>>);
 

@@ -1,4 +1,4 @@
-//! The outages that this member has ended as primary.
+//! The outages that ended with this member as primary.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,11 +10,11 @@ use rsm_service::Page;
 
 use super::families::{OUTAGE_AGE, OUTAGE_LENGTH, OUTAGES};
 
-/// Alerts need the gauges, because the first scrape after a restart already sees the increased counter.
+/// Alerts need the gauges, because the first scrape after a restart already sees the incremented counter.
 #[derive(Debug, Default)]
 pub(crate) struct Outages {
     count: AtomicU64,
-    /// End and length of the latest outage of each impact. So a short outage does not hide a long one.
+    /// End and length of the latest outage for each impact, so that a short outage does not hide a long one.
     latest: Mutex<BTreeMap<&'static str, (Instant, Duration)>>,
 }
 

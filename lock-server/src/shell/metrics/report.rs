@@ -1,4 +1,4 @@
-//! What the lock table and the edge report on the page of metrics.
+//! What the lock table and the edge report on the metrics page.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,10 +23,10 @@ use crate::shell::history::History;
 /// The page leaves out the machine's metrics if the replica thread does not answer within this
 /// time.
 const VISIT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Most revokes that one visit to the replica thread looks at. This takes about a millisecond.
+/// Maximum number of revokes examined in one visit to the replica thread, which takes about a millisecond.
 const VISIT_MAX_REVOKES: usize = 1024;
 
-/// The source of the metrics of locks and sessions.
+/// The source of the lock and session metrics.
 pub(crate) struct LockFamilies {
     pub(crate) backup_file: Arc<BackupFile>,
     pub(crate) history: Arc<History>,
@@ -81,7 +81,7 @@ impl MachineReport {
 }
 
 impl Families for LockFamilies {
-    /// While the store is opened, there are only the metrics of the edge.
+    /// While the store is being opened, only the edge's metrics are available.
     async fn report(&self, page: &mut Page, handle: Option<&Handle>) {
         if let Some(handle) = handle {
             self.report_replica(page, handle).await;
@@ -91,8 +91,8 @@ impl Families for LockFamilies {
 }
 
 impl LockFamilies {
-    /// Adds the metrics that need the running replica. Leaves out each part that the replica thread does not deliver
-    /// within [`VISIT_TIMEOUT`].
+    /// Adds the metrics that need the running replica. Omits any part that the replica thread does not deliver within
+    /// [`VISIT_TIMEOUT`].
     async fn report_replica(&self, page: &mut Page, handle: &Handle) {
         let visit = handle.visit(|application: &mut LockApplication| MachineReport::read(application));
         let (report, oldest, usage) = tokio::join!(
@@ -106,7 +106,7 @@ impl LockFamilies {
         let pulse = *self.pulse.borrow();
         let mut shortest_lease = pulse.shortest_lease;
         if let Ok(Some(mut report)) = report {
-            // Ops that are executed again after a start are no new events. `waiters` is a gauge, so it stays.
+            // Ops replayed after a start are not new events. `waiters` is a gauge, so it is kept.
             if report.is_replaying {
                 report.statistics = Statistics { waiters: report.statistics.waiters, ..Statistics::default() };
                 report.permits = PermitStatistics::default();
@@ -126,14 +126,14 @@ impl LockFamilies {
             usage.write(page);
         }
 
-        // Each possible reason to refuse new sessions has a series. That of the current reason is 1.
+        // Each possible reason for rejecting new sessions has a series, and the current reason's is 1.
         let obstacle =
             Obstacle::find(&self.pulse.borrow(), &handle.status(), &self.resources.seats).map(Obstacle::label);
         let reasons = Obstacle::LABELS.map(|label| (label, u8::from(obstacle == Some(label))));
         page.labelled(&REFUSES_SESSIONS, "reason", reasons);
     }
 
-    /// Adds the metrics that need no replica.
+    /// Adds the metrics that do not need the replica.
     fn report_edge(&self, page: &mut Page) {
         let counters = &self.counters;
         counters.outages.write(page);
@@ -155,8 +155,8 @@ impl LockFamilies {
     }
 }
 
-/// Returns the greatest [`Machine::revoke_age`](crate::core::machine::Machine::revoke_age), or a longer wait for a
-/// parked lock. `None` if the replica thread is too busy.
+/// Returns the highest [`Machine::revoke_age`](crate::core::machine::Machine::revoke_age), or the wait for a parked
+/// lock if that is longer. `None` if the replica thread is too busy.
 async fn oldest_revoke(handle: &Handle) -> Option<Duration> {
     let mut oldest = Duration::ZERO;
     let mut after = None;
@@ -222,7 +222,7 @@ fn machine(page: &mut Page, report: &MachineReport) {
     page.value(&MISSED_STARTS, permits.missed_starts);
 }
 
-/// Adds whether fencing tokens follow the wall-clock time. The primary also reports how far they are ahead of it.
+/// Reports whether fencing tokens follow wall-clock time. The primary also reports how far ahead of it they are.
 fn add_tokens(page: &mut Page, report: &MachineReport, pulse: &Pulse, handle: &Handle) {
     page.value(&CLOCK_TOKENS, u8::from(report.has_clock_tokens));
     let ahead_us = if report.has_clock_tokens && pulse.serving.is_some() {

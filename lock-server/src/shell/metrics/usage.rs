@@ -1,4 +1,4 @@
-//! The gauges of the tables, queues and quotas.
+//! Gauges for the tables, queues and quotas.
 
 use lock_protocol::{Amounts, IdentityUse, ResourceUse, Usage};
 use rsm::Handle;
@@ -10,20 +10,20 @@ use crate::shell::application::LockApplication;
 use crate::shell::edge::limits::usage::{Resources, StateUse};
 use crate::shell::options::metrics_names::ShownNames;
 
-/// Values of the label `resource` for the fields of [`Amounts`].
+/// Values of the `resource` label for the fields of [`Amounts`].
 pub(super) const QUOTA_RESOURCES: &[&str] = &["sessions", "lock_entries", "watches", "marks"];
-/// Used part of a quota from which the metrics name its identity.
+/// Fraction of a quota that an identity must use before the metrics show it by name.
 const NAMED_RATIO_MIN: f64 = 0.5;
 
 pub(super) struct UsageReport {
     resources: Vec<ResourceUse>,
-    /// Greatest used part of a quota, for each of [`QUOTA_RESOURCES`].
+    /// Highest fraction of a quota in use, for each of [`QUOTA_RESOURCES`].
     fullest: [f64; 4],
     named: Named<f64>,
 }
 
 impl UsageReport {
-    /// Reads the use of all identities, one page in each visit to the replica thread. Returns `None` if that thread is
+    /// Reads the usage of all identities, one page per visit to the replica thread. Returns `None` if that thread is
     /// too busy.
     pub(super) async fn read(handle: &Handle, source: &Resources, shown: &ShownNames) -> Option<Self> {
         let mut report = UsageReport { resources: Vec::new(), fullest: [0.0; 4], named: Named::new(shown.clone()) };
@@ -35,7 +35,7 @@ impl UsageReport {
                 report.add_identity(entry);
             }
             if !identities.more {
-                // Each page has all resources.
+                // Every page includes all resources.
                 report.resources = resources;
                 return Some(report);
             }
@@ -44,7 +44,7 @@ impl UsageReport {
         }
     }
 
-    /// Records which part of each of its quotas an identity uses.
+    /// Records what fraction of each of its quotas an identity is using.
     fn add_identity(&mut self, IdentityUse { identity, used, quota }: &IdentityUse) {
         for (index, (used, quota)) in fields(*used).into_iter().zip(fields(*quota)).enumerate() {
             let Some(quota) = quota else { continue };

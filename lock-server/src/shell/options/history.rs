@@ -1,4 +1,4 @@
-//! The settings of the history.
+//! The history settings.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,7 +10,7 @@ const THRESHOLD_MAX_MS: u64 = 3_600_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct HistorySettings {
-    /// Size of all files of records. 0 turns the history off.
+    /// Total size of the record files. 0 turns the history off.
     pub(crate) bytes: u64,
     /// Shortest hold or wait that is recorded.
     pub(crate) threshold_ms: u64,

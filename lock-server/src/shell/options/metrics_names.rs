@@ -1,4 +1,4 @@
-//! Which names of jobs and identities the metrics may show.
+//! Which job and identity names the metrics may show.
 
 use std::str::FromStr;
 use std::sync::Arc;
@@ -9,15 +9,15 @@ use wire::input::{items, quoted};
 
 use crate::shell::options::table::LockSettings;
 
-/// Default of `metrics-names`. An operator cannot act on more alerts of one kind.
+/// Default for `metrics-names`. An operator cannot act on more alerts of one kind than this.
 const NAMES_MAX: u16 = 100;
 /// Stands for all names, because a flag or a variable cannot express the empty prefix.
 const ALL: &str = "*";
 
-/// The settings `metrics-names` and `metrics-prefixes`, with their defaults.
+/// The `metrics-names` and `metrics-prefixes` settings, with their defaults.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ShownNames {
-    /// Most names for each kind of problem.
+    /// Maximum number of names for each kind of problem.
     pub(crate) count_max: usize,
     prefixes: MetricsPrefixes,
 }
@@ -37,7 +37,7 @@ impl ShownNames {
     }
 }
 
-/// The setting `metrics-prefixes`.
+/// The `metrics-prefixes` setting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct MetricsPrefixes(Arc<[String]>);
 

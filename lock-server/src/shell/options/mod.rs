@@ -1,4 +1,4 @@
-//! The command line and the settings of a lock server.
+//! The lock server's command line and settings.
 
 pub(crate) mod flags;
 pub(crate) mod history;

@@ -1,4 +1,4 @@
-//! The setting `preferred-primaries`.
+//! The `preferred-primaries` setting.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,7 +9,7 @@ use rsm_service::Setting;
 use serde::{Deserialize, Deserializer};
 use wire::input::{items, quoted};
 
-/// The members that the operator wants as the primary. Without any, each member is as good as the others.
+/// The members that the operator prefers as primary. If empty, all members are equally good.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "InFile")]
 pub(crate) struct PreferredPrimaries(BTreeSet<u64>);
@@ -62,7 +62,7 @@ impl TryFrom<InFile> for PreferredPrimaries {
     }
 }
 
-/// The form of the configuration file.
+/// Uses the configuration file's syntax.
 impl fmt::Display for PreferredPrimaries {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}", self.ids())

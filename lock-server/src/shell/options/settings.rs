@@ -1,4 +1,4 @@
-//! Checks the settings of a lock server, and fills in their defaults.
+//! Validates a lock server's settings, and fills in their defaults.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
@@ -10,16 +10,16 @@ use crate::shell::options::history::HistorySettings;
 use crate::shell::options::table::LockSettings;
 use crate::shell::program::PROGRAM;
 
-/// The settings that only a lock server has.
+/// The settings that are specific to a lock server.
 #[derive(Clone, Default)]
 pub(crate) struct Admission {
     /// The rules file, if there is one.
     pub(crate) access: Option<Access>,
-    /// Threads for clients, beside the runtime in which the server starts.
+    /// Number of threads for clients, in addition to the runtime that the server starts in.
     pub(crate) network_threads: usize,
     pub(crate) history: HistorySettings,
     pub(crate) bootstrap: BootstrapPolicy,
-    /// The source of the fields above, and of the settings that need no check.
+    /// The source of the fields above, and of the settings that need no validation.
     pub(crate) table: LockSettings,
 }
 
@@ -43,8 +43,8 @@ pub(crate) fn resolve(flags: LockSettings, file: Option<PathBuf>) -> Result<(Mem
     Ok((settings, admission))
 }
 
-/// The replica limits the rate before this number of threads does. Each takes four of the file descriptors that
-/// a member keeps for itself.
+/// The replica becomes the bottleneck before this many threads do. Each thread uses four of the file descriptors that a
+/// member reserves for itself.
 const NETWORK_THREADS_MAX: usize = 8;
 
 fn network_threads(wanted: Option<usize>) -> Result<usize, String> {
@@ -54,8 +54,8 @@ fn network_threads(wanted: Option<usize>) -> Result<usize, String> {
     }
 }
 
-/// The other cores are for the replica, the log and the kernel. Even one core gets a thread, because an election can
-/// stall while the members' messages wait behind those of clients.
+/// The other cores are for the replica, the log and the kernel. Even a single core gets a thread, because an election
+/// can stall while the members' messages queue behind those of clients.
 fn default_network_threads() -> usize {
     let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
     (cores / 2).clamp(1, NETWORK_THREADS_MAX)
@@ -119,7 +119,7 @@ mod tests {
         resolve(LockSettings::default(), Some(path)).map(|(settings, _)| settings)
     }
 
-    /// Returns each key of the example with its line, whether it is set or in a comment.
+    /// Returns each key in the example with its line, whether it is set or commented out.
     fn shown() -> Vec<(&'static str, &'static str)> {
         let lines = EXAMPLE.lines().map(|line| line.strip_prefix('#').unwrap_or(line));
         let keys = lines.filter_map(|line| line.split_once(" = ").map(|(key, _)| (key, line)));

@@ -181,7 +181,7 @@ impl FromStr for BootstrapCode {
 
 impl Setting for BootstrapCode {
     fn from_file<'de, D: Deserializer<'de>>(value: D) -> Result<Self, D::Error> {
-        // The error of serde would repeat a code that TOML reads as a number.
+        // serde's error would echo a code that TOML parses as a number.
         let text = String::deserialize(value).map_err(|_| "put the bootstrap code in quotes");
         text.and_then(|text| text.parse()).map_err(serde::de::Error::custom)
     }

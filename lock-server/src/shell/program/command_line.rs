@@ -1,6 +1,6 @@
 //! Parses the command line and runs the chosen subcommand.
 //!
-//! This is part of the library so that tests can build the same program with break points.
+//! This is part of the library so that tests can build the same binary with break points.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -17,7 +17,7 @@ use crate::shell::program::{PROGRAM, dev, help_files, restore, setup, show, writ
 use crate::shell::replaced::other_cluster;
 use crate::shell::server;
 
-/// Runs the program `lock-server`. The first argument is the name of the program.
+/// Runs `lock-server`. The first argument is the program name.
 pub fn command_line(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let flags: Flags = match PROGRAM.parse(arguments.into_iter()) {
         Ok(flags) => flags,
@@ -54,7 +54,7 @@ async fn serve(flags: LockSettings, file: Option<PathBuf>) -> ExitCode {
     }
 }
 
-/// Checks a configuration file. Variables take precedence over it, as they do when a member starts.
+/// Checks a configuration file. Environment variables take precedence over it, as they do when a member starts.
 fn check_config(file: PathBuf) -> ExitCode {
     let description = settings::resolve(LockSettings::default(), Some(file)).and_then(|(settings, admission)| {
         admission.access.iter().try_for_each(Access::check_prefixes)?;

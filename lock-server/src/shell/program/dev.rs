@@ -1,10 +1,11 @@
 //! `lock-server dev`: a cluster of real processes on this host.
 //!
-//! The members are the same program as in production, each with its own process and directory.
+//! The members run the same binary as in production, each with its own process and directory.
 //!
-//! Members report their addresses to clients, and no such address may lead a client to another cluster. Outside a
-//! container, a TCP address of the container could do that, because ports can be mapped to other numbers. So with
-//! `--insecure-listen-anywhere`, the members have Unix sockets, and this process forwards one port to the primary.
+//! Members report their addresses to clients, and none of those addresses may lead a client to another cluster. A
+//! container's TCP address could do that from outside the container, because ports can be remapped. With
+//! `--insecure-listen-anywhere`, the members therefore use Unix sockets, and this process forwards one port to the
+//! primary.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -23,20 +24,20 @@ use crate::shell::program::PROGRAM;
 use crate::shell::program::open_port::{OpenPort, Upstream};
 use crate::shell::program::web_page::WebPage;
 
-/// Longest wait until a member serves.
+/// How long to wait for a member to become active.
 const SERVE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time between two requests for a member's status.
+/// Interval at which a member's status is polled.
 const POLL: Duration = Duration::from_millis(20);
-/// Longest wait for a member's status.
+/// Timeout for a member's status.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
-/// File in the data directory with the flags of the first start at which all members served.
+/// File in the data directory that records the flags of the first start in which all members became active.
 const FIRST_FLAGS: &str = "first-flags";
 
 struct Cluster {
     dir: PathBuf,
     /// Addresses of the members.
     endpoints: Vec<Endpoint>,
-    /// Number of the port that other hosts can reach.
+    /// The port that other hosts can reach.
     open_port: Option<u16>,
     /// Addresses for metrics and health. Empty if there are none.
     metrics: Vec<Endpoint>,
@@ -44,7 +45,7 @@ struct Cluster {
     volatile: bool,
 }
 
-/// Runs the cluster until a signal arrives or the command of `--exec` ends.
+/// Runs the cluster until a signal arrives or the `--exec` command exits.
 pub(crate) async fn run(flags: DevFlags) -> ExitCode {
     match start_and_watch(&flags).await {
         Ok(exit) => exit,
@@ -52,7 +53,7 @@ pub(crate) async fn run(flags: DevFlags) -> ExitCode {
     }
 }
 
-/// Chooses the addresses and the directory, and runs the cluster. Stops all members at the end, also after an error.
+/// Chooses the addresses and the directory, and runs the cluster. Stops all members at the end, even after an error.
 async fn start_and_watch(flags: &DevFlags) -> Result<ExitCode, String> {
     let mut signals = StopSignals::new()?;
     if flags.base_port == 0 && flags.data_dir.is_some() {
@@ -63,7 +64,7 @@ async fn start_and_watch(flags: &DevFlags) -> Result<ExitCode, String> {
         );
     }
 
-    // The listeners exist until all ports are found, so that all ports differ.
+    // Keep the listeners open until all ports have been found, so that they are all different.
     let (open_port, ports) = if flags.insecure_listen_anywhere {
         let problem = |error| format!("cannot listen on port {}: {error}; choose another --base-port", flags.base_port);
         (Some(OpenPort::bind(flags.base_port).await.map_err(problem)?), Vec::new())
@@ -99,8 +100,8 @@ async fn start_and_watch(flags: &DevFlags) -> Result<ExitCode, String> {
 }
 
 impl Cluster {
-    /// Starts the members and waits until all serve. Then executes the commands of `--control`, runs the command of
-    /// `--exec`, or prints instructions and waits for a signal. Returns the exit code of `dev`.
+    /// Starts the members and waits until all are active. Then executes `--control` commands, runs the `--exec`
+    /// command, or prints instructions and waits for a signal. Returns the exit code for `dev`.
     async fn run(
         &mut self,
         flags: &DevFlags,
@@ -137,7 +138,7 @@ impl Cluster {
             return self.processes.watch(signals, Some(exec), flags.restart).await;
         }
 
-        // The cluster also runs if the page fails to start. The page's process ends when `page` is dropped.
+        // The cluster keeps running even if the page fails to start. The page's process exits when `page` is dropped.
         let page = WebPage::start(&self.lock_endpoints(), &self.dir, flags).await;
         PROGRAM.announce(&self.instructions(&statuses, page.as_ref()));
         let result = self.processes.watch(signals, None, flags.restart).await;
@@ -162,7 +163,7 @@ impl Cluster {
         std::fs::write(&file, self.member_list_flags(flags)).map_err(|error| format!("{}: {error}", file.display()))
     }
 
-    /// Changed flags are not an error, because a majority of the members may still serve.
+    /// Changed flags are not an error, because a majority of the members may still be able to serve.
     fn warn_about_changed_flags(&self, flags: &DevFlags) {
         let current = self.member_list_flags(flags);
         if let Ok(first) = std::fs::read_to_string(self.dir.join(FIRST_FLAGS))
@@ -176,7 +177,7 @@ impl Cluster {
         }
     }
 
-    /// Executes the commands of `--control` until the end of stdin.
+    /// Executes `--control` commands until stdin is closed.
     async fn obey(&mut self, restart: bool) -> Result<(), String> {
         // A read from stdin blocks and cannot be cancelled, so it gets a thread outside the runtime.
         let (sender, mut lines) = mpsc::channel(1);
@@ -184,7 +185,7 @@ impl Cluster {
             move || std::io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.blocking_send(line));
         std::thread::Builder::new().spawn(read).map_err(|error| format!("cannot read stdin: {error}"))?;
 
-        // The controlling program reads the addresses first, and then one line for each command.
+        // The controlling process reads the addresses first, and then one line per command.
         PROGRAM.announce(&format!("{}\n", self.lock_endpoints()));
         loop {
             tokio::select! {
@@ -219,7 +220,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The arguments of a member's process.
+    /// The arguments for a member's process.
     fn arguments(&self, id: usize) -> Vec<String> {
         let list: Vec<_> = (1..).zip(&self.endpoints).map(|(id, at): (usize, _)| format!("{id}={at}")).collect();
         let mut arguments = vec![
@@ -238,7 +239,7 @@ impl Cluster {
         arguments
     }
 
-    /// Returns the status of all members as soon as all of them serve.
+    /// Returns the status of all members as soon as all of them are active.
     async fn wait_until_all_serve(&mut self) -> Result<Vec<MemberStatus>, String> {
         let mut statuses = Vec::new();
         for index in 0..self.endpoints.len() {
@@ -269,8 +270,7 @@ impl Cluster {
         self.endpoints.iter().map(Endpoint::to_string).collect::<Vec<_>>().join(",")
     }
 
-    /// Returns the text that `dev` prints when the cluster serves. It contains commands for a
-    /// shell.
+    /// Returns the text that `dev` prints once the cluster is active, which contains shell commands.
     fn instructions(&self, statuses: &[MemberStatus], page: Result<&WebPage, &String>) -> String {
         let count = statuses.len();
         let mut text = format!("# {count} members are running; data and logs are in {}\n", self.dir.display());
@@ -289,7 +289,7 @@ impl Cluster {
         text += "lockctl run demo -- sh -c 'echo I hold $LOCK_NAME with token $LOCK_TOKEN; sleep 5'\n";
         text += "lockctl status\n";
 
-        // With these commands, the user can try a failover.
+        // These commands let the user try a failover.
         for status in statuses {
             let role = if status.role == lock_protocol::Role::Primary { "primary" } else { "backup" };
             text += &format!("# member {}, {role}: kill -9 {}\n", status.id, status.pid);

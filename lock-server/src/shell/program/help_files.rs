@@ -1,4 +1,4 @@
-//! Man pages and completion scripts, made from the definition of the command line.
+//! Man pages and completion scripts, generated from the command-line definition.
 
 use std::path::Path;
 use std::process::ExitCode;

@@ -1,4 +1,4 @@
-//! The program `lock-server`: its names and its subcommands.
+//! The `lock-server` binary: its names and its subcommands.
 
 pub(crate) mod command_line;
 pub(crate) mod dev;
@@ -12,7 +12,7 @@ mod writable;
 
 use rsm_service::Program;
 
-/// The names under which users see this program. Other programs need them to start lock servers.
+/// The names by which users know this binary. Other binaries need them to start lock servers.
 pub const PROGRAM: Program = Program {
     name: "lock-server",
     crates: &["lock_server", "lock_protocol"],

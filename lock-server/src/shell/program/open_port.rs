@@ -1,4 +1,4 @@
-//! A port of `dev` that other hosts can reach. It forwards each connection to a Unix socket.
+//! A `dev` port that other hosts can reach, which forwards each connection to a Unix socket.
 //!
 //! A cluster in a container exposes only this port, because behind a port mapping, a member's own TCP address could
 //! lead a client to another cluster on the host.
@@ -10,11 +10,11 @@ use wire::{Connection, Endpoint, HELLO_TIMEOUT, Listener, forwarding};
 
 use crate::shell::program::PROGRAM;
 
-/// Pause after a failed accept, for example when the process has reached its limit on open files.
+/// Pause after a failed accept, for example when the process has reached its open-file limit.
 const ACCEPT_PAUSE: Duration = Duration::from_secs(1);
 
-/// A port on all addresses of this host. Connections wait until [`OpenPort::forward`] is called.
-/// The number of connections is limited only by the number of files that the process may open.
+/// A port on all of this host's addresses. Connections wait until [`OpenPort::forward`] is called, and their number is
+/// only limited by the process's open-file limit.
 #[derive(Debug)]
 pub(crate) struct OpenPort {
     listener: Listener,
@@ -29,7 +29,7 @@ pub(crate) enum Upstream {
 }
 
 impl OpenPort {
-    /// Listens for IPv6 and IPv4, or for IPv4 alone on a host without IPv6. 0 selects any free port.
+    /// Listens on IPv6 and IPv4, or on IPv4 alone if the host has no IPv6. 0 selects any free port.
     pub(crate) async fn bind(number: u16) -> io::Result<OpenPort> {
         let listener = match Listener::bind(&Endpoint::Tcp(format!("[::]:{number}"))).await {
             Ok(listener) => listener,
@@ -38,8 +38,8 @@ impl OpenPort {
         Ok(OpenPort { number: listener.address().ok_or(io::ErrorKind::NotConnected)?.port(), listener })
     }
 
-    /// Forwards each connection to the socket that `choose` returns for it, until the process ends.
-    /// Closes the connection if `choose` returns `None` or the socket cannot be reached.
+    /// Forwards each connection to the socket that `choose` returns for it, until the process exits. Closes the
+    /// connection if `choose` returns `None` or the socket cannot be reached.
     pub(crate) fn forward<F>(self, upstream: Upstream, choose: impl Fn() -> F + Send + 'static)
     where
         F: Future<Output = Option<Endpoint>> + Send + 'static,

@@ -1,13 +1,13 @@
-//! The command `setup`: writes a finished directory for each member and client of a cluster.
+//! The `setup` command, which writes a ready-to-use directory for each member and client of a cluster.
 //!
-//! It never changes the directory of a member or client, and each directory appears completely or not at all. So the
-//! same command also adds a member, and writes a deleted directory again with a new certificate.
+//! It never modifies an existing member or client directory, and each directory appears either completely or not at
+//! all. The same command can therefore also add a member, or recreate a deleted directory with a new certificate.
 //!
-//! **Only the first run creates a bootstrap code.** `lockctl init` deletes its file, and members that are
-//! written after that get `no-bootstrap`.
+//! **Only the first run creates a bootstrap code.** `lockctl init` deletes its file, and members that are written after
+//! that get `no-bootstrap`.
 //!
-//! **A call without `--name`, `--address` or `--preferred-primaries` continues with the earlier choice.** Otherwise a
-//! new member would not forward, for example, and the one address would depend on the first members.
+//! **A run without `--name`, `--address` or `--preferred-primaries` keeps the earlier choice.** Otherwise, for example,
+//! a new member would not forward, and the single address would depend on the original members.
 
 use std::fmt::Display;
 use std::fs;
@@ -110,7 +110,7 @@ impl SetupFlags {
         let name = self.cluster_name(&authority_dir.join(NAME_FILE), is_new_cluster)?;
         self.check_members(&name)?;
 
-        // Existing directories would not accept the certificates of a new CA.
+        // Existing directories would not accept certificates from a new CA.
         if is_new_cluster && fs::read_dir(&self.dir).is_ok_and(|mut entries| entries.next().is_some()) {
             let dir = self.dir.display();
             let authority_dir = authority_dir.display();
@@ -119,15 +119,15 @@ impl SetupFlags {
             ));
         }
         let authority = existing_authority.map_or_else(Authority::new, Ok).map_err(|error| error.to_string())?;
-        // The code permits the creation of the cluster. It is `None` after `lockctl init` has deleted its file.
+        // The code authorises creating the cluster. It is `None` after `lockctl init` has deleted its file.
         let code = if is_new_cluster { Some(BootstrapCode::random()) } else { read_value(&code_file)? };
 
-        // Some flags are stored beside the CA for later calls. `choices` has those that this call has passed, which are
-        // stored below. `recall_choices` then fills in the omitted ones from earlier calls.
+        // Some flags are stored next to the CA for later runs. `choices` holds the ones passed in this run, which are
+        // stored below. `recall_choices` then fills in the omitted ones from earlier runs.
         let choices = self.choices();
         self.recall_choices(&authority_dir)?;
 
-        // All content is prepared before the first write, so that a wrong flag leaves no files.
+        // Prepare all content before the first write, so that an invalid flag leaves no files behind.
         let mut directories = Vec::new();
         if is_new_cluster {
             directories.push(self.authority_directory(&name, &authority));
@@ -270,7 +270,7 @@ impl SetupFlags {
             }
         }
 
-        // Each member makes the same check at its start.
+        // Each member makes the same check at startup.
         for (id, ..) in &self.cluster.0 {
             let settings = NodeSettings::new(*id, name, self.cluster.0.clone(), &self.dir);
             settings.check().map_err(|error| error.to_string())?;
@@ -396,7 +396,7 @@ fn create_missing(directories: Vec<Directory>) -> Result<String, String> {
 
 /// Describes a directory that exists, and names each setting of this call that it lacks.
 fn kept(directory: &Path, wanted: &[File]) -> String {
-    // A member has kept its id, but has another address or kind.
+    // A member has kept its id, but has a different address or kind.
     let config = text_or_empty(&directory.join("plumeria.toml"));
     if let Some(old) = own_entry(&config)
         && let Some(new) = wanted.iter().find_map(|(_, text, _)| own_entry(text))
@@ -413,7 +413,7 @@ fn kept(directory: &Path, wanted: &[File]) -> String {
         );
     }
 
-    // A member's directory has `lockctl.toml`, too, but no credentials.
+    // A member's directory also has `lockctl.toml`, but no credentials.
     let is_client = wanted.iter().any(|(name, ..)| name == "credentials");
     let missing = missing_settings(directory, wanted, "lockctl.toml", &["endpoints"]);
     if is_client && !missing.is_empty() {

@@ -1,6 +1,6 @@
-//! The warnings of `check-config` about directories that a member cannot write.
+//! `check-config` warnings about directories that a member cannot write to.
 //!
-//! They are no errors, because the member can run as another user, on another host or with another unit.
+//! They are not errors, because the member may run as another user, on another host or under another unit.
 
 use std::path::{Path, PathBuf};
 
@@ -9,10 +9,10 @@ use rustix::fs::{Access, access};
 
 /// systemd creates this directory, and gives it to the unit's user.
 const STATE_DIR: &str = "/var/lib/plumeria";
-/// The directories below which `contrib/systemd/plumeria.service` can write.
+/// The directories under which `contrib/systemd/plumeria.service` can write.
 const UNIT_DIRS: [&str; 4] = [STATE_DIR, "/srv", "/mnt", "/dev/shm"];
 
-/// Returns a line for each directory that the packaged unit or this user cannot write.
+/// Returns a line for each directory that the packaged unit or this user cannot write to.
 pub(super) fn warnings(node: &NodeSettings) -> String {
     let memory = (node.durability == Durability::Ring).then_some(("memory-dir", &node.memory_dir, "/dev/shm"));
     let mut lines = String::new();
@@ -37,7 +37,7 @@ pub(super) fn warnings(node: &NodeSettings) -> String {
     lines
 }
 
-/// The absolute path without symbolic links. Its end need not exist.
+/// The absolute path with symbolic links resolved. Its trailing components need not exist.
 fn resolved(path: &Path) -> PathBuf {
     let path = Path::new(".").join(path);
     let resolve = |start: &Path| Some(start.canonicalize().ok()?.join(path.strip_prefix(start).ok()?));

@@ -1,5 +1,5 @@
-//! The watches of clients. The replica thread reads states and collects changes. Other threads
-//! answer from the [`ChangeLog`].
+//! Client watches. The replica thread reads state and collects changes, while other threads answer from the
+//! [`ChangeLog`].
 
 mod places;
 mod watcher;
@@ -27,7 +27,7 @@ use crate::core::primary::{ChangeLog, Logged, PREFIXES_MAX};
 /// Interval at which prefixes without a recent fetch are deleted.
 const FORGET_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The watches of one member.
+/// One member's watches.
 #[derive(Debug, Default)]
 pub(crate) struct Watches {
     pub(crate) locks: Watchers<LockEvent>,
@@ -37,25 +37,25 @@ pub(crate) struct Watches {
 }
 
 impl Watches {
-    /// This member begins to serve.
+    /// Called when this member becomes the active primary.
     pub(crate) fn begin(&self) {
         self.locks.begin();
         self.permits.begin();
     }
 
-    /// This member stops serving.
+    /// Called when this member stops being the active primary.
     pub(crate) fn end(&self) {
         self.locks.end();
         self.permits.end();
     }
 
-    /// Takes the changes of the last ops. To be called on the replica thread.
+    /// Takes the changes from the latest ops. Must be called on the replica thread.
     pub(crate) fn collect(&self, machine: &mut Machine) {
         self.locks.collect(machine);
         self.permits.collect(machine);
     }
 
-    /// Reads a page, and begins a watch if the client wants one. To be called on the replica thread.
+    /// Reads a page, and begins a watch if the client wants one. Must be called on the replica thread.
     pub(crate) fn read(&self, machine: &mut Machine, read: &ReadLocks) -> Result<LocksPage, Refusal> {
         let position = read.watch.then(|| self.locks.begin_watch(machine, &read.prefix)).transpose()?;
         let (locks, more) = machine.watched_page(&read.prefix, read.after.as_ref(), read.limit);
@@ -71,7 +71,7 @@ impl Watches {
         Ok(page)
     }
 
-    /// Ends the watches that have had no call for a long time.
+    /// Removes watches that have had no call for a long time.
     pub(crate) fn remove_idle(&self) {
         self.with_places(Places::remove_idle);
     }
@@ -86,7 +86,7 @@ impl Watches {
         self.places.lock().resources()
     }
 
-    /// Runs a function with the current time, and ends the prefixes that lose their last place.
+    /// Runs a function with the current time, and stops watching any prefix that loses its last place.
     fn with_places<T>(&self, change: impl FnOnce(&mut Places, Duration) -> T) -> T {
         let mut places = self.places.lock();
         let result = change(&mut places, self.locks.started.elapsed());
@@ -122,11 +122,11 @@ impl Collected for PermitEvent {
     const TAKE: fn(&mut Machine) -> Vec<Self> = Machine::take_permit_changes;
 }
 
-/// The watches of locks, or those of semaphores.
+/// The watches on either locks or semaphores.
 #[derive(Debug)]
 pub(crate) struct Watchers<E> {
     log: Mutex<ChangeLog<Arc<Notify>, E>>,
-    /// Start of the times in the log.
+    /// The origin for the times in the log.
     started: Instant,
     forgot: Mutex<Duration>,
 }
@@ -157,8 +157,8 @@ impl<E: Collected> Watchers<E> {
         self.forget_ended(machine);
     }
 
-    /// Stops collecting the changes that no client watches. A prefix can lack a place if its
-    /// connection ended while its first page was read, so this also looks for idle ones.
+    /// Stops collecting changes that no client is watching. A prefix can be without a place if its connection closed
+    /// while its first page was being read, so this also looks for idle ones.
     fn forget_ended(&self, machine: &mut Machine) {
         let mut log = self.log.lock();
         let mut forgot = self.forgot.lock();
@@ -172,8 +172,7 @@ impl<E: Collected> Watchers<E> {
     }
 
     fn begin_watch(&self, machine: &mut Machine, prefix: &str) -> Result<WatchPosition, Refusal> {
-        // The log must get earlier changes before the position is taken, because the page shows
-        // them already.
+        // The log must receive earlier changes before the position is taken, because the page already reflects them.
         self.collect(machine);
         self.forget_ended(machine);
         let position = self.log.lock().watch(prefix, self.started.elapsed(), Arc::default);
@@ -183,14 +182,14 @@ impl<E: Collected> Watchers<E> {
         Ok(position)
     }
 
-    /// Waits until the fetch has something to report, or its time is over.
+    /// Waits until the fetch has something to report, or times out.
     async fn until_changed(&self, fetch: &FetchChanges) {
-        // The limit varies, so that watches which began together do not renew their fetches in bursts.
+        // Randomise the limit, so that watches that began together do not renew their fetches in bursts.
         let limit_ms = rand::random_range(WATCH_WAIT_MAX_MS / 2..=WATCH_WAIT_MAX_MS);
         let wait = Duration::from_millis(fetch.wait_ms.min(limit_ms).into());
         let changed = {
             let mut log = self.log.lock();
-            // It listens before the log is unlocked, so it misses no change.
+            // Start listening before the log is unlocked, so that no change is missed.
             log.notifier_if_current(&fetch.prefix, fetch.position, self.started.elapsed()).map(Notify::notified_owned)
         };
         if let Some(changed) = changed
@@ -200,7 +199,7 @@ impl<E: Collected> Watchers<E> {
         }
     }
 
-    /// Returns the next changes, which can be none.
+    /// Returns the next changes, if any.
     fn fetch(&self, fetch: &FetchChanges) -> E::Answer {
         self.log.lock().fetch(&fetch.prefix, fetch.position, self.started.elapsed())
     }

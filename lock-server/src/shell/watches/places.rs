@@ -1,9 +1,9 @@
-//! Which connection watches which prefixes.
+//! Tracks which connection watches which prefixes.
 //!
-//! A watch has a *place* from its first page until its connection ends. No message ends a watch, and
-//! a client may cancel a fetch and continue later. So a watch counts as *given up* if it has had no
-//! call for [`GIVEN_UP_AFTER`]. It loses its place when another watch needs it, or after [`IDLE_MAX`].
-//! A client that continues then reads the state again.
+//! A watch has a *place* from its first page until its connection closes. There is no message to end a watch, and a
+//! client may cancel a fetch and resume later, so a watch counts as *given up* once it has had no call for
+//! [`GIVEN_UP_AFTER`]. It then loses its place when another watch needs it, or after [`IDLE_MAX`]. A client that
+//! resumes after that reads the state again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,16 +16,16 @@ use crate::core::machine::quota_reached;
 use crate::core::primary::PREFIXES_MAX;
 use crate::core::primary::wording::reword;
 
-/// Most watches of one connection.
+/// Maximum number of watches per connection.
 const CONNECTION_WATCHES_MAX: usize = 10_000;
 const _: () = assert!(CONNECTION_WATCHES_MAX < FETCHES_MAX, "each watch can have a fetch under way");
-/// Most watches of all connections.
+/// Maximum number of watches across all connections.
 const WATCHES_MAX: usize = 500_000;
 /// A watcher that keeps up calls again within a round trip.
 const GIVEN_UP_AFTER: Duration = Duration::from_secs(1);
-/// Longest time for which a watch without a call keeps its place.
+/// How long a watch keeps its place without a call.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// Shortest time between two searches for watches that were given up, because each looks at many.
+/// Minimum interval between searches for watches that were given up, because each search examines many.
 const SEARCH_PAUSE: Duration = Duration::from_millis(100);
 
 /// What a watch follows.
@@ -43,10 +43,10 @@ pub(super) type Topic = (Kind, Arc<str>);
 pub(super) struct Places {
     connections: BTreeMap<u64, Connection>,
     identities: BTreeMap<Arc<str>, Identity>,
-    /// Number of watches of each topic.
+    /// Number of watches on each topic.
     topics: BTreeMap<Topic, usize>,
     watches: usize,
-    /// Number of calls under way beyond the first of each place. No quota counts them.
+    /// Number of calls in flight beyond the first for each place. They do not count against any quota.
     repeated_calls: usize,
     next_search: Duration,
     /// Topics that have lost their last watch. The caller takes them after each change.
@@ -63,19 +63,19 @@ struct Connection {
 struct Identity {
     connections: BTreeSet<u64>,
     watches: usize,
-    /// Number of places with a call under way.
+    /// Number of places with a call in flight.
     called: usize,
     /// Until this time, a new or cancelled watch may turn out to be given up.
     unsettled_until: Duration,
     next_search: Duration,
 }
 
-/// One watch of one connection. It counts for the limits on watches while it exists.
+/// One connection's watch. It counts towards the limits on watches for as long as it exists.
 #[derive(Debug, Default)]
 struct Place {
-    /// Number of calls under way.
+    /// Number of calls in flight.
     calls: usize,
-    /// End of the last call.
+    /// When the last call completed.
     used: Duration,
 }
 
@@ -86,10 +86,10 @@ impl Place {
 }
 
 impl Places {
-    /// A call of a watch begins. A connection counts for the identity that it had at its first watch.
+    /// Registers the start of a watch call. A connection is charged to the identity that it had at its first watch.
     ///
     /// # Errors
-    /// The watch is new, and a limit is reached.
+    /// Fails if the watch is new and a limit has been reached.
     pub(super) fn begin_call(
         &mut self,
         id: u64,
@@ -127,7 +127,7 @@ impl Places {
         Ok(())
     }
 
-    /// A call ends. `has_fetched` is false for a page and for a cancelled fetch.
+    /// Registers the end of a call. `has_fetched` is false for a page and for a cancelled fetch.
     pub(super) fn end_call(&mut self, id: u64, topic: &Topic, has_fetched: bool, now: Duration) {
         let (connection, identity) = self.of(id);
         let place = connection.places.get_mut(topic).expect("a place with a call stays");
@@ -142,7 +142,7 @@ impl Places {
         }
     }
 
-    /// A connection has ended, after all its calls.
+    /// Called when a connection has closed, after all its calls have completed.
     pub(super) fn leave(&mut self, id: u64) {
         let Some(name) = self.connections.get(&id).map(|connection| Arc::clone(&connection.identity)) else { return };
         self.remove(id, |_| true);
@@ -160,7 +160,7 @@ impl Places {
         }
     }
 
-    /// The watches of each identity that are not given up.
+    /// Each identity's number of watches that have not been given up.
     pub(super) fn usage(&self, now: Duration) -> BTreeMap<Arc<str>, u64> {
         let mut usage = BTreeMap::new();
         for connection in self.connections.values() {
@@ -172,7 +172,7 @@ impl Places {
         usage
     }
 
-    /// Name, use and limit of both tables.
+    /// Name, usage and limit of both tables.
     pub(super) fn resources(&self) -> [(&'static str, usize, usize); 2] {
         [("watches", self.watches, WATCHES_MAX), ("watched_prefixes", self.topics.len(), PREFIXES_MAX)]
     }
@@ -183,8 +183,8 @@ impl Places {
         (connection, identity)
     }
 
-    /// Makes room for a watch within the limit of the connection and the quota of its identity. For that, it removes
-    /// the identity's watches that are given up, at most once in [`SEARCH_PAUSE`].
+    /// Makes room for a watch within the connection's limit and its identity's quota, by removing the identity's
+    /// watches that were given up, at most once per [`SEARCH_PAUSE`].
     fn make_own_room(&mut self, id: u64, quota: Option<u64>, now: Duration) -> Result<(), Refusal> {
         if self.reached_own_limit(id, quota).is_none() {
             return Ok(());
@@ -198,14 +198,14 @@ impl Places {
         }
         let Some(reason) = self.reached_own_limit(id, quota) else { return Ok(()) };
 
-        // Clients repeat a call after "busy", so that is the answer only while a place may soon become free.
+        // Clients retry after "busy", so only answer that while a place may soon become free.
         let (_, identity) = self.of(id);
         let has_watch_without_call = identity.called < identity.watches;
         let may_get_room = has_watch_without_call && now <= identity.unsettled_until;
         Err(if may_get_room { Refusal::Busy(reason) } else { Refusal::Invalid(reason) })
     }
 
-    /// Returns the text for a refusal if the identity has reached its quota, or the connection its limit.
+    /// Returns a refusal message if the identity has reached its quota, or the connection its limit.
     fn reached_own_limit(&mut self, id: u64, quota: Option<u64>) -> Option<String> {
         let (connection, identity) = self.of(id);
         if let Some(most) = quota
@@ -219,7 +219,7 @@ impl Places {
         }
     }
 
-    /// Makes room within the limits of the member.
+    /// Makes room within the member's limits.
     fn make_room(&mut self, topic: &Topic, now: Duration) -> Result<(), Refusal> {
         while self.watches >= WATCHES_MAX || (self.topics.len() >= PREFIXES_MAX && !self.topics.contains_key(topic)) {
             if now < self.next_search {

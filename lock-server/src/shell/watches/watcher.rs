@@ -1,4 +1,4 @@
-//! The watches of one connection.
+//! One connection's watches.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,7 +10,7 @@ use tokio::sync::Mutex;
 use super::places::{Kind, Topic};
 use super::{Collected, Watchers, Watches};
 
-/// Dropping it ends the watches of its connection.
+/// Dropping this ends its connection's watches.
 #[derive(Debug)]
 pub(crate) struct Watcher {
     watches: Arc<Watches>,
@@ -19,7 +19,7 @@ pub(crate) struct Watcher {
     turn: Mutex<()>,
 }
 
-/// A call of a watch. The watch keeps its place until this is dropped.
+/// A watch call in flight. The watch keeps its place until this is dropped.
 pub(crate) struct WatchCall<'a> {
     watcher: &'a Watcher,
     topic: Topic,
@@ -31,17 +31,17 @@ impl Watcher {
         Watcher { watches: Arc::clone(watches), id: watches.next_watcher.fetch_add(1, Relaxed), turn: Mutex::default() }
     }
 
-    /// Begins a call. `client` is the identity with its quota of watches.
+    /// Begins a call. `client` is the identity and its watch quota.
     ///
     /// # Errors
-    /// The watch is new, and a limit is reached.
+    /// Fails if the watch is new and a limit has been reached.
     pub(crate) fn call(&self, client: (&str, Option<u64>), kind: Kind, prefix: &str) -> Result<WatchCall<'_>, Refusal> {
         let topic = (kind, prefix.into());
         self.watches.with_places(|places, now| places.begin_call(self.id, client, &topic, now))?;
         Ok(WatchCall { watcher: self, topic, has_fetched: false })
     }
 
-    /// Waits for changes, and returns them. A client may continue the watch of an earlier connection.
+    /// Waits for changes, and returns them. A client may resume a watch from an earlier connection.
     pub(crate) async fn fetch<E: Collected>(
         &self,
         client: (&str, Option<u64>),

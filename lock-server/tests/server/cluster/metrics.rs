@@ -7,7 +7,7 @@ use tokio::net::TcpStream;
 
 use super::{Cluster, DEADLINE, free_ports};
 
-/// Returns members that are not started yet, and the port of each one's metrics.
+/// Returns members that have not been started yet, and each one's metrics port.
 pub(crate) fn watched(count: usize) -> (Cluster, Vec<u16>) {
     let mut cluster = Cluster::stopped(count);
     let ports = free_ports(count);
@@ -24,7 +24,7 @@ pub(crate) async fn started(count: usize) -> (Cluster, Vec<u16>) {
     (cluster, ports)
 }
 
-/// Returns the answer to these bytes.
+/// Sends these bytes, and returns the response.
 pub(crate) async fn ask(port: u16, request: &[u8]) -> std::io::Result<String> {
     let mut connection = TcpStream::connect(("127.0.0.1", port)).await?;
     connection.write_all(request).await?;
@@ -33,7 +33,7 @@ pub(crate) async fn ask(port: u16, request: &[u8]) -> std::io::Result<String> {
     Ok(String::from_utf8(answer).expect("text"))
 }
 
-/// Returns status and body, or `None` without an answer.
+/// Returns the status and body, or `None` if there is no response.
 pub(crate) async fn try_get(port: u16, path: &str) -> Option<(String, String)> {
     let answer =
         ask(port, format!("GET {path} HTTP/1.1\r\nHost: test\r\nConnection: close\r\n\r\n").as_bytes()).await.ok()?;
@@ -45,13 +45,13 @@ pub(crate) async fn get(port: u16, path: &str) -> (String, String) {
     try_get(port, path).await.expect("an answer")
 }
 
-/// Returns a sample of a page.
+/// Returns a sample from a page.
 pub(crate) fn sample(page: &str, name: &str) -> Option<f64> {
     let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
     line.map(|value| value.parse().expect("a number"))
 }
 
-/// Waits until a sample of this member's page has this property.
+/// Waits until a sample on this member's page satisfies the predicate.
 pub(crate) async fn wait_for(port: u16, name: &str, expected: impl Fn(f64) -> bool) {
     let started = Instant::now();
     loop {

@@ -26,7 +26,7 @@ pub(crate) use test_cluster::{DEADLINE, signal};
 
 pub(crate) fn run(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    // The test's cluster must still exist at the panic, so that it prints its logs.
+    // The test's cluster must still exist when the panic happens, so that it prints its logs.
     let test = std::pin::pin!(test);
     runtime.block_on(async { tokio::time::timeout(4 * DEADLINE, test).await.expect("in time") });
 }
@@ -41,14 +41,14 @@ pub(crate) fn lock_server() -> Process {
     process
 }
 
-/// Runs the program until it ends.
+/// Runs the binary until it exits.
 pub(crate) fn output(arguments: &[&str]) -> Output {
     lock_server().args(arguments).output().expect("it runs")
 }
 
 pub(crate) type Cluster = Launcher<Binary>;
 
-/// The binary of this package.
+/// This package's binary.
 #[derive(Default)]
 pub(crate) struct Binary;
 
@@ -83,7 +83,7 @@ impl Heard {
         found.expect("it was found")
     }
 
-    /// Waits until all notices together have this property.
+    /// Waits until the notices received so far satisfy the predicate.
     pub(crate) async fn wait_for_all(&self, mut holds: impl FnMut(&[Notice]) -> bool) {
         let search = async {
             loop {
@@ -110,7 +110,7 @@ pub(crate) struct Client {
     stamp: u64,
 }
 
-/// Repeats a call until the primary answers.
+/// Retries a call until the primary answers.
 macro_rules! asked {
     ($client:ident, $call:expr) => {{
         let started = Instant::now();
@@ -126,7 +126,7 @@ macro_rules! asked {
 }
 
 impl Client {
-    /// Opens a session that fetches no notices.
+    /// Opens a session that does not fetch notices.
     pub(crate) async fn open(cluster: &Cluster, lease: Duration) -> Client {
         let primary = cluster.primary().await;
         let service = dial(&cluster.endpoints[primary - 1]).await.expect("it listens");
@@ -185,7 +185,7 @@ impl Client {
         self.repeat(command).await
     }
 
-    /// Sends a command with the last request number again.
+    /// Sends a command that reuses the last request number.
     pub(crate) async fn repeat(&mut self, command: Command) -> Outcome {
         let number = RequestNumber(self.number);
         let requests = vec![Request { number, command }];

@@ -17,7 +17,7 @@ const CLUSTER: &str = "plumeria";
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const LEASE_MS: u64 = 60_000;
 
-/// Members with certificates, and the authority.
+/// Members with certificates, and their certificate authority.
 pub(crate) struct Secured {
     pub(crate) cluster: Cluster,
     authority: Authority,
@@ -53,7 +53,7 @@ impl Secured {
         Secured { cluster, authority }
     }
 
-    /// Makes a new certificate for this name.
+    /// Issues a new certificate for this name.
     pub(crate) fn issue(&self, name: &str) -> Tls {
         let issued = self.authority.issue(&Holder::Client(name.into()), SystemTime::now() + DAY).expect("issued");
         Tls::client(write(self.cluster.dir.path(), &name.replace('/', "-"), &issued)).expect("a valid certificate")

@@ -1,7 +1,7 @@
-//! Which holders were in the way of a waiter.
+//! Tracks which holders blocked a waiter.
 //!
-//! The holder that delayed a waiter most is often gone when the wait ends. So a lock or semaphore with
-//! a long wait remembers its longest past holds.
+//! The holder that delayed a waiter the most is often gone by the time the wait ends, so a lock or semaphore with a
+//! long wait remembers its longest past holds.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,9 +12,9 @@ use lock_protocol::{FencingToken, Resource, SessionId};
 use crate::core::history::Moment;
 use crate::core::machine::sessions::Sessions;
 
-/// Most locks and semaphores that remember past holds.
+/// Maximum number of locks and semaphores that remember past holds.
 const RESOURCES_MAX: usize = 4096;
-/// Most past holds of each, and most current holders that one wait looks at.
+/// Maximum number of past holds for each, and of current holders that one wait examines.
 const HOLDS_MAX: usize = 8;
 
 /// A grant of a lock or permit.
@@ -38,7 +38,7 @@ impl Span {
         Span { blocker: Blocker { session, identity, token }, start_us: start.service_us, end }
     }
 
-    /// Length of the part of the hold that follows the service time `from_us`.
+    /// Length of the part of the hold after the service time `from_us`.
     fn length_us(&self, from_us: u64) -> u64 {
         self.end.service_us.saturating_sub(self.start_us.max(from_us))
     }
@@ -49,7 +49,7 @@ impl Span {
 pub(super) struct Blockers(BTreeMap<Resource, Vec<Span>>);
 
 impl Blockers {
-    /// Remembers a hold that ends. It replaces the shortest one if there is no room.
+    /// Remembers a hold that is ending. If there is no room, it replaces the shortest one.
     pub(super) fn remember(&mut self, sessions: &Sessions, resource: &Resource, hold: Hold, now: Moment) {
         if self.0.len() >= RESOURCES_MAX && !self.0.contains_key(resource) {
             return;
@@ -78,7 +78,7 @@ impl Blockers {
         start: Moment,
         now: Moment,
     ) -> Vec<Blocker> {
-        // A hold has not delayed the waiter if it begins in the op that ends the wait, or ended before the wait.
+        // A hold did not delay the waiter if it begins in the op that ends the wait, or ended before the wait began.
         let current = current.take(HOLDS_MAX).filter(|hold| hold.start.op < now.op);
         let current: Vec<Span> = current.map(|hold| Span::new(sessions, hold, now)).collect();
         let past = self.0.get(resource).into_iter().flatten().filter(|span| span.end.op > start.op);
@@ -86,7 +86,7 @@ impl Blockers {
         let mut spans: Vec<&Span> = past.chain(&current).collect();
         spans.sort_by_key(|span| (Reverse(span.length_us(start.service_us)), span.blocker.token));
 
-        // A session with several holds is named once, with the hold that overlaps most.
+        // A session with several holds is listed once, with the hold that overlaps most.
         let mut blockers: Vec<Blocker> = Vec::new();
         for Span { blocker, .. } in spans {
             if blockers.len() < BLOCKERS_MAX && blockers.iter().all(|known| known.session != blocker.session) {

@@ -1,12 +1,12 @@
-//! What the ops tell the recorder when a hold or wait ends.
+//! The hooks through which ops tell the recorder that a hold or wait has ended.
 //!
-//! The history records a hold or wait if it is *long*, which means that it began at or before the op that the member
-//! has passed to [`Machine::record_uses`]. It also records each hold that ends by a *fault*: by force, or because its
-//! session died without a close. A *minor* record is dropped first if room is short. The *blockers* of a wait are the
+//! The history records a hold or wait if it is *long*, meaning that it began at or before the op that the member passed
+//! to [`Machine::record_uses`]. It also records every hold that ends in a *fault*: a forced release, or a session that
+//! died without closing. *Minor* records are dropped first when space runs short. The *blockers* of a wait are the
 //! holders that delayed it.
 //!
-//! A lock's token is the number of the op that granted it. A place in a queue and a permit's token are the number of
-//! the op with the request. The parameter `usual` is the outcome to record if there is no fault.
+//! A lock's token is the number of the op that granted it, while a queue position and a permit's token are the number
+//! of the op that made the request. The `usual` parameter is the outcome to record if there is no fault.
 
 use lock_protocol::history::{Ended, Kind, Record};
 use lock_protocol::{FencingToken, LockName, Resource};
@@ -21,7 +21,7 @@ use crate::core::machine::semaphores::{Permit, PermitState};
 use crate::core::machine::sessions::Sessions;
 use crate::core::machine::table::OpContext;
 
-/// The losses of a dead session are minor while it has more locks than this.
+/// A dead session's losses are minor while it has more locks than this.
 const FEW_LOCKS: usize = 100;
 
 impl From<&Grant> for Hold {
@@ -43,14 +43,14 @@ impl Recorder {
         now: Moment,
         usual: Ended,
     ) -> Option<&mut Record> {
-        // The record of a long wait names its blockers, even those whose own holds were short.
+        // The record of a long wait lists its blockers, even those whose own holds were short.
         let has_long_waiter = first_wait.is_some_and(|op| self.is_long(op));
         if has_long_waiter {
             self.blockers.remember(sessions, &resource, hold, now);
         }
 
-        // `self.forced` lacks the permits that were forced before the recording began. So `note_permit` also reads
-        // the state of the permit, and passes `Ended::Forced`.
+        // `self.forced` is missing permits that were forced before recording began, so `note_permit` also checks the
+        // permit's state and passes `Ended::Forced`.
         let forced_release = self.forced.remove(&(hold.token, hold.session, resource.clone()));
         let is_forced = forced_release.is_some() || usual == Ended::Forced;
         let fault = if is_forced { Some(Ended::Forced) } else { sessions.death(hold.session) };
@@ -58,7 +58,7 @@ impl Recorder {
             return None;
         }
 
-        // A hold matters most if it has delayed a long wait or ends by a fault.
+        // A hold matters most if it delayed a long wait or ends in a fault.
         let is_minor = if has_long_waiter || is_forced {
             false
         } else if fault.is_some() {
@@ -105,9 +105,9 @@ impl OpContext<'_> {
         Moment { op: self.op, service_us: self.now_us }
     }
 
-    /// Records the end of a grant, and of a job's run under it. `lock` still has the grant's published value. `lock` is
-    /// `None` for a lock in the short form, which has no values and no waiters.
-    /// `is_dead` says whether the grant's session has ended, in which case the hold may end by a fault.
+    /// Records the end of a grant, and of any job run under it. `lock` still has the grant's published value, and is
+    /// `None` for a lock in the short form, which has no values or waiters. `is_dead` says whether the grant's session
+    /// has ended, in which case the hold may end in a fault.
     pub(in crate::core::machine) fn note_hold(
         &mut self,
         name: &LockName,
@@ -120,12 +120,12 @@ impl OpContext<'_> {
         let recorder = &mut self.effects.history;
         let value = || Some(lock?.values.get(&grant.session)?.value.clone());
 
-        // A run whose client has reported no outcome ends with its grant (L39).
+        // A run whose client never reported an outcome ends with its grant (L39).
         if recorder.runs.get(name).is_some_and(|run| run.session == grant.session) {
             recorder.end_run(self.sessions, name, None, value());
         }
 
-        // Every release passes here. A short hold that ends normally and delays no long wait must cost little.
+        // Every release comes through here, so a short hold that ends normally and delays no long wait must be cheap.
         let first_wait = lock.and_then(|lock| lock.queue.head()).map(|(place, _)| place);
         let has_long_waiter = first_wait.is_some_and(|op| recorder.is_long(op));
         let granted_op = grant.token().0;
@@ -143,7 +143,7 @@ impl OpContext<'_> {
         }
     }
 
-    /// A waiter has left the queue of a lock.
+    /// Called when a waiter has left a lock's queue.
     pub(in crate::core::machine) fn note_wait(
         &mut self,
         name: &LockName,
@@ -163,11 +163,11 @@ impl OpContext<'_> {
 }
 
 impl Machine {
-    /// Records the end of a held permit, or the end of the wait for a permit, if it was long or the permit is lost.
+    /// Records the end of a permit's hold or wait, if it was long or the permit was lost.
     pub(in crate::core::machine) fn note_permit(&mut self, token: FencingToken, permit: &Permit, usual: Ended) {
-        // If the request is recent, its wait and its hold are short. So are all waits behind it, which began later.
-        // A hold that ends by a fault matters even if it is short. The caller then passes `Ended::Lost`, also for a
-        // forced permit.
+        // If the request is recent, its wait and hold are short, and so are all the waits behind it, which began later.
+        // A hold that ends in a fault matters even if it is short. The caller passes `Ended::Lost` in that case, even
+        // for a forced permit.
         let recorder = &self.effects.history;
         let request_op = token.0;
         let may_matter = recorder.is_long(request_op) || usual == Ended::Lost;

@@ -1,8 +1,8 @@
-//! Collects the holds, waits and runs that the history records. Each of them is a *use*.
+//! Collects the holds, waits and runs that the history records, collectively called *uses*.
 //!
-//! Nothing here is part of the state or changes a reply. The machine has no clock, so the member
-//! tells it the last op that is old enough. A use is long if it began at or before that op. So a
-//! short use that ends normally costs only comparisons.
+//! Nothing here is part of the replicated state or affects a reply. The machine has no clock, so the member tells it
+//! the last op that is old enough, and a use is long if it began at or before that op. A short use that ends normally
+//! therefore costs only a few comparisons.
 
 mod blockers;
 mod hooks;
@@ -21,10 +21,10 @@ use crate::core::history::{Dropped, Moment, Progress, Use};
 use blockers::Blockers;
 use runs::Running;
 
-/// Most uses that wait for [`Machine::take_uses`]. Minor ones may fill only half of the room.
+/// Maximum number of uses buffered for [`Machine::take_uses`]. Minor ones may only fill half of the buffer.
 const USES_MAX: usize = 2048;
 
-/// How much of the room for uses a record may fill. See [`USES_MAX`].
+/// Determines how much of the buffer a record may fill. See [`USES_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Importance {
     Minor,
@@ -39,10 +39,10 @@ pub(super) struct Recorder {
     long_upto: u64,
     uses: Vec<Use>,
     dropped: Dropped,
-    /// Grants that an operator took by force and that have not ended, with the op that began each.
-    /// The state forgets a forced release when the holder confirms it, before the grant ends.
+    /// Forcibly released grants that have not ended yet, each with the op that made it. The state forgets a forced
+    /// release when the holder confirms it, which is before the grant ends.
     forced: BTreeMap<(FencingToken, SessionId, Resource), u64>,
-    /// The runs that have not ended. Each holds its lock.
+    /// The runs in progress, each of which holds its lock.
     runs: BTreeMap<LockName, Running>,
     blockers: Blockers,
 }
@@ -53,7 +53,7 @@ impl Recorder {
         op <= self.long_upto
     }
 
-    /// Notes that an operator took a grant by force. `began` is the op that made the grant.
+    /// Records that an operator forcibly released a grant. `began` is the op that made the grant.
     pub(super) fn force(&mut self, resource: Resource, session: SessionId, token: FencingToken, began: u64) {
         if self.is_on {
             self.forced.insert((token, session, resource), began);
@@ -71,8 +71,8 @@ impl Recorder {
 }
 
 impl Machine {
-    /// Collects uses from the next op on. Those that began at or before `long_upto` count as long. The installation of
-    /// a snapshot stops the collection.
+    /// Collects uses starting with the next op. Those that began at or before `long_upto` count as long. Installing a
+    /// snapshot stops the collection.
     pub(crate) fn record_uses(&mut self, long_upto: u64) {
         let recorder = &mut self.effects.history;
         recorder.long_upto = long_upto;
@@ -81,8 +81,8 @@ impl Machine {
         }
         recorder.is_on = true;
 
-        // The recorder has missed the earlier ops. The state shows which forced locks are still held. Permits need
-        // no entry, because a permit still shows that it was forced when it ends.
+        // The recorder missed the earlier ops, but the state shows which forced locks are still held. Permits need no
+        // entry, because a permit still shows that it was forced when it ends.
         for (session, entry) in self.sessions.iter() {
             for (name, forced) in &entry.forced {
                 let is_still_held = forced.blocked_until_us.is_some();
@@ -94,7 +94,7 @@ impl Machine {
             }
         }
 
-        // The state also shows which jobs are running: a run without a reported end goes on while its grant does (L39).
+        // The state also shows which jobs are running: a run with no reported end lasts as long as its grant (L39).
         for (name, stored) in self.marks.by_name.iter() {
             if stored.run.end.is_none()
                 && let Some(lock) = self.table.get(name)
@@ -106,7 +106,7 @@ impl Machine {
         }
     }
 
-    /// The uses that have ended since the last call, and those for which there was no room.
+    /// Returns the uses that have ended since the last call, and those dropped for lack of room.
     pub(crate) fn take_uses(&mut self) -> (Vec<Use>, Dropped) {
         let recorder = &mut self.effects.history;
         recorder.blockers.prune(|resource| match resource {
@@ -121,7 +121,7 @@ impl Machine {
         Moment { op: self.applied, service_us: self.time.0 }
     }
 
-    /// The facts from which a member finds outages.
+    /// The facts that a member needs to detect outages.
     pub(crate) fn progress(&self) -> Progress {
         Progress {
             moment: self.moment(),
@@ -133,7 +133,7 @@ impl Machine {
 }
 
 impl Sessions {
-    /// The record of an ongoing use, without times.
+    /// The record of an ongoing use, without timestamps.
     fn ongoing_record(&self, resource: Resource, kind: Kind, session: SessionId, number: u64) -> Record {
         let identity = self.get(session).map(|entry| entry.identity.clone()).unwrap_or_default();
         Record {
@@ -153,13 +153,13 @@ impl Sessions {
         }
     }
 
-    /// Makes a [`Use`] from a record, with the owner of its session. It is not minor.
+    /// Creates a non-minor [`Use`] from a record, with its session's owner.
     fn new_use(&self, record: Record, start: Moment) -> Use {
         let owner = self.get(record.session).map(|entry| entry.owner.clone()).unwrap_or_default();
         Use { record, owner, start, is_minor: false }
     }
 
-    /// How the uses of a session end, if it died without a close or an operator ended it.
+    /// How a session's uses end, if it died without closing or an operator ended it.
     fn death(&self, session: SessionId) -> Option<Ended> {
         let entry = self.get(session)?;
         if entry.is_evicted {

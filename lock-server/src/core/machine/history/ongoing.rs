@@ -1,6 +1,6 @@
-//! Reads the holds, waits and runs that have not ended, in slices.
+//! Reads the ongoing holds, waits and runs, one slice at a time.
 //!
-//! Each of them is a *use*. A *slice* is the limited part of the table that one call reads.
+//! Each of them is a *use*. A *slice* is the bounded part of the table that one call reads.
 
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
@@ -13,9 +13,9 @@ use crate::core::machine::Machine;
 use crate::core::machine::lock::Lock;
 use crate::core::machine::semaphores::Semaphore;
 
-/// A slice ends with the lock or semaphore at which it has looked at this many holders and waiters.
+/// A slice ends at the lock or semaphore where it has examined this many holders and waiters.
 const SLICE_STEPS: usize = 512;
-/// Most holders, and most waiters, that are read of one lock or semaphore. They overfill a page.
+/// Maximum number of holders, and of waiters, read from one lock or semaphore. It is enough to overflow a page.
 const PARTIES_MAX: usize = RECORDS_MAX + 1;
 
 struct Slice<'a> {
@@ -28,7 +28,7 @@ struct Slice<'a> {
 }
 
 impl Machine {
-    /// The ongoing uses of the query's names that `wants` accepts by their kind and start. Also returns
+    /// Returns the ongoing uses that match the query's names and whose kind and start `wants` accepts. Also returns
     /// `after` for the next slice, or `None` at the end.
     pub(crate) fn ongoing_uses(
         &self,
@@ -37,7 +37,7 @@ impl Machine {
         wants: &dyn Fn(Kind, Moment) -> bool,
     ) -> (Vec<Use>, Option<Resource>) {
         let first: Bound<LockName> = LockName::new(&query.prefix).map_or(Unbounded, Included);
-        // All locks come before all semaphores. So no lock is left if the last slice ended at a semaphore.
+        // All locks come before all semaphores, so no locks are left if the last slice ended at a semaphore.
         let (locks_from, semaphores_from) = match after {
             None => (Some(first.clone()), first),
             Some(Resource::Lock(name)) => (Some(Excluded(name)), first),
@@ -73,7 +73,7 @@ impl Slice<'_> {
         (self.wants)(kind, start)
     }
 
-    /// Adds the wanted uses of a lock to the slice: its holds, the run of the job with its name, and its waits.
+    /// Adds a lock's wanted uses to the slice: its holds, the run of the job with the same name, and its waits.
     fn read_lock(&mut self, name: &LockName, lock: &Lock) {
         let Machine { sessions, effects, .. } = self.machine;
         for grant in lock.holders().take(PARTIES_MAX) {
@@ -93,7 +93,7 @@ impl Slice<'_> {
             self.uses.push(run.ongoing(sessions, name, value));
         }
 
-        // The other variant, `Simple`, has no waiters. A waiter's place is the op with which its wait began.
+        // The other variant, `Simple`, has no waiters. A waiter's place is the op at which its wait began.
         let Lock::Full(lock) = lock else { return };
         for (place, waiter) in lock.queue.iter().take(PARTIES_MAX) {
             if self.wants(Kind::Wait, Moment { op: place, service_us: waiter.since_us }) {

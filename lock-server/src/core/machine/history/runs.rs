@@ -1,4 +1,4 @@
-//! Follows each run from its mark to its reported end, or to the end of its grant.
+//! Tracks each run from its mark to its reported end, or to the end of its grant.
 
 use lock_protocol::history::{Ended, Kind, Record};
 use lock_protocol::{EndRun, FencingToken, LockName, LockValue, Mode, Resource, RunOutcome, SessionId};
@@ -9,7 +9,7 @@ use crate::core::machine::Machine;
 use crate::core::machine::marks::StoredMark;
 use crate::core::machine::sessions::Sessions;
 
-/// A run that has not ended. The recorder keeps it, because an operator can delete its mark.
+/// A run in progress. The recorder keeps its own copy, because an operator can delete the mark.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Running {
     pub(super) session: SessionId,
@@ -33,7 +33,7 @@ impl Running {
 }
 
 impl Recorder {
-    /// Ends the run of this job, if it has one. Without a report, the outcome is `None`.
+    /// Ends this job's run, if it has one. The outcome is `None` if none was reported.
     pub(super) fn end_run(
         &mut self,
         sessions: &Sessions,
@@ -57,7 +57,7 @@ impl Recorder {
 }
 
 impl Machine {
-    /// A run has begun. An earlier one under the same grant ends with that.
+    /// Called when a run begins, which ends any earlier run under the same grant.
     pub(in crate::core::machine) fn note_run(&mut self, stored: &StoredMark) {
         let recorder = &mut self.effects.history;
         let name = &stored.mark.name;
@@ -67,7 +67,7 @@ impl Machine {
         }
     }
 
-    /// A client reports the end of a run.
+    /// Called when a client reports the end of a run.
     pub(in crate::core::machine) fn note_end_of_run(&mut self, end: &EndRun) {
         if let Some(running) = self.effects.history.runs.get(&end.name)
             && (running.session, running.number) == (end.session, end.number)

@@ -1,10 +1,10 @@
 //! Passes a reserved lock between its reservation and its borrowers (L43).
 //!
-//! A *borrower* is a client's session that may use the reserved locks of one holder.
+//! A *borrower* is a client session that may use one holder's reserved locks.
 //!
-//! A borrower waits in the lock's queue like any other session. Each change of the lock calls
-//! [`OpContext::pass_reserved`] before it serves that queue. The lock has an exclusive holder afterwards, so no other
-//! waiter gets in.
+//! A borrower waits in the lock's queue like any other session. Every change to the lock calls
+//! [`OpContext::pass_reserved`] before serving that queue. This leaves the lock with an exclusive holder, so no other
+//! waiter can slip in.
 
 use lock_protocol::history::Ended;
 use lock_protocol::{FencingToken, LockName, Mode, RequestNumber, SessionId};
@@ -27,7 +27,7 @@ impl OpContext<'_> {
         }
 
         if let Some((place, borrower)) = self.sessions.next_borrower(reservation, lock, name) {
-            // A reservation has no client that could answer a revoke, so its grant ends at once.
+            // A reservation has no client that could answer a revoke, so its grant ends immediately.
             if is_held_by_reservation {
                 self.end_grant(lock, reservation, name);
             }
@@ -44,7 +44,7 @@ impl OpContext<'_> {
         Some(self.grant_reserved(lock, name, reservation, NO_REQUEST))
     }
 
-    /// Begins an exclusive grant of a reserved lock that has no holder, with a new token.
+    /// Grants a reserved lock that has no holder exclusively, with a new token.
     fn grant_reserved(
         &mut self,
         lock: &mut FullLock,
@@ -87,15 +87,16 @@ impl Sessions {
         is_agent && self.get(session).is_some_and(Session::is_borrower)
     }
 
-    /// Whether an operator has ended the reservation, or a take-over waits in the queue of its lock. It then gets no
-    /// new guarantee or borrower, which could delay the operator without a limit.
+    /// Whether an operator has ended the reservation, or a take-over is waiting in its lock's queue. It then gets no
+    /// new guarantees or borrowers, which could delay the operator indefinitely.
     pub(super) fn is_ending(&self, reservation: SessionId) -> bool {
         let Some(session) = self.live(reservation) else { return true };
         if session.is_evicted {
             return true;
         }
 
-        // Nothing clears `rival` when a take-over gives up. So it counts only while its session waits for the lock.
+        // Nothing clears `rival` when a take-over gives up, so it only counts while its session is waiting for the
+        // lock.
         let Some(stored) = session.reservation() else { return false };
         let Some(rival) = stored.rival else { return false };
         self.live(rival).is_some_and(|taker| taker.waiting.contains_key(stored.resource.name()))

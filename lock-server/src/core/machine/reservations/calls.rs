@@ -1,13 +1,12 @@
 //! Executes the calls that take, extend and free reservations.
 //!
-//! A reservation is a session without a client. It belongs to an `owner`, which is the identity of a certificate, and
-//! to a `holder`, which is a label that the caller chooses. A *take-over* is a take that replaces another holder's
-//! reservation.
+//! A reservation is a session without a client. It belongs to an `owner`, the identity in a certificate, and to a
+//! `holder`, a label chosen by the caller. A *take-over* is a take that replaces another holder's reservation.
 //!
-//! A take never waits. A caller that wants to wait sends an ordinary acquire in a session of its own, the *taker*, and
-//! repeats the take with that session. When the taker has its grant, the next take turns it into the reservation.
+//! A take never waits. A caller that wants to wait sends an ordinary acquire in its own session, the *taker*, and
+//! repeats the take with that session. Once the taker has its grant, the next take turns it into the reservation.
 //!
-//! *Lock entries* are the unit in which quotas and the cluster limit memory. A held lock counts as one.
+//! Lock entries are the unit in which quotas and the cluster limit memory, and a held lock counts as one.
 
 use lock_protocol::phrases::AT_MOST;
 use lock_protocol::reservation::{
@@ -30,23 +29,24 @@ type Answer = Result<ReservationAnswer, Refusal>;
 enum Source {
     FreeLock,
     FreePermit(PermitSize),
-    /// The lock of the take's session.
+    /// The lock held by the take's session.
     Grant(SessionId),
-    /// The permit of the take's session.
+    /// The permit held by the take's session.
     Permit(FencingToken),
     /// The lock of a reservation that the take replaces.
     Reservation(SessionId),
 }
 
 impl Machine {
-    /// Executes a call and returns its answer. `owner` is the caller's identity, and `quota` its most lock entries.
+    /// Executes a call and returns its answer. `owner` is the caller's identity, and `quota` is its lock entry limit.
     pub(in crate::core::machine) fn on_reservation(
         &mut self,
         call: ReservationCall,
         owner: &str,
         quota: Option<u64>,
     ) -> Answer {
-        // While a restored cluster waits, clients of the old cluster can still rely on their locks (L44).
+        // During a restored cluster's waiting period, clients of the old cluster may still be relying on their locks
+        // (L44).
         let can_grant_or_guarantee = matches!(call, ReservationCall::Take(_) | ReservationCall::Extend { .. });
         if can_grant_or_guarantee && let Some(Reply::Busy(reason)) = self.refusal_after_restore() {
             return Err(Refusal::Busy(reason));
@@ -71,7 +71,7 @@ impl Machine {
     /// Reserves the first available name of a take, or extends the reservation that the holder already has.
     fn on_take(&mut self, take: &Take, owner: &str, quota: Option<u64>) -> Answer {
         if let Some(session) = take.session {
-            // The session becomes a taker at its first take. Later takes get its current role, which can have changed.
+            // The session becomes a taker on its first take. Later takes get its current role, which may have changed.
             let role = self.give_part(session, Part { holder: take.holder.clone(), role: Role::Taker })?;
             // A taker is obsolete if its holder got the reservation and freed it while the taker waited. This take must
             // not create the reservation again (L41).
@@ -80,7 +80,7 @@ impl Machine {
             }
         }
 
-        // A take has no request number. It is safe to repeat because it finds its reservation by the holder (L41).
+        // A take has no request number. It is safe to repeat because it looks up its reservation by holder (L41).
         if let Some(existing) = self.existing_reservation(take, owner) {
             if let (Some(reserved), Some(requested)) = (existing.permit, take.permit)
                 && reserved.weight() != requested.weight()
@@ -107,8 +107,8 @@ impl Machine {
         Ok(answer)
     }
 
-    /// The holder's reservation of one of the take's names. One that an operator has ended does not count, because it
-    /// must not be extended.
+    /// The holder's reservation of one of the take's names, ignoring any that an operator has ended, since those must
+    /// not be extended.
     fn existing_reservation(&self, take: &Take, owner: &str) -> Option<Reservation> {
         take.names
             .iter()
@@ -116,10 +116,10 @@ impl Machine {
             .find(|reservation| !reservation.is_forced)
     }
 
-    /// Gives the reservation `id` the term of a successful take, and returns the answer.
+    /// Gives reservation `id` the duration of a successful take, and returns the answer.
     fn answer_take(&mut self, take: &Take, id: SessionId) -> ReservationAnswer {
-        // The taker repeats its take if this answer is lost. It may be in no queue then, so `on_free` needs the role
-        // to find it. A borrower keeps its role.
+        // The taker repeats its take if this answer is lost. It may not be in any queue by then, so `on_free` needs the
+        // role to find it. A borrower keeps its role.
         if let Some(session) = take.session
             && let Some(taker) = self.sessions.get_mut(session)
             && let Some(part) = &mut taker.part
@@ -162,7 +162,7 @@ impl Machine {
         let Some(lock) = self.table.get(name) else { return Some(Source::FreeLock) };
 
         if let Some(old) = self.sessions.reservations.of_lock(name) {
-            // No take-over interrupts a borrower, which relies on its grant like any other session.
+            // A take-over never interrupts a borrower, which relies on its grant like any other session.
             let is_borrowed = lock.holder(old).is_none();
             if is_borrowed || !self.may_take_over(old, take.take_over) {
                 return None;
@@ -170,7 +170,7 @@ impl Machine {
             return Some(Source::Reservation(old));
         }
 
-        // The lock is in ordinary use. So the take succeeds only if its own session has a valid exclusive grant.
+        // The lock is in ordinary use, so the take only succeeds if its own session has a valid exclusive grant.
         let taker = take.session?;
         let grant = lock.holder(taker)?;
         if grant.mode() != Mode::Exclusive || self.forced(taker, name).is_some() {
@@ -192,7 +192,7 @@ impl Machine {
 
     /// Answers a take that finds none of its names available, and records a take-over that has to wait.
     fn make_caller_wait(&mut self, take: &Take) -> ReservationAnswer {
-        // The name of a semaphore has nothing to do with a reserved lock of the same name.
+        // A semaphore is unrelated to a reserved lock of the same name.
         let locks: &[LockName] = if take.permit.is_some() { &[] } else { &take.names };
         let reservations: Vec<_> = locks.iter().filter_map(|name| self.sessions.reservations.of_lock(name)).collect();
 
@@ -206,10 +206,10 @@ impl Machine {
         ReservationAnswer::InUse { is_reserved: reservations.len() == take.names.len() }
     }
 
-    /// Records that `taker` waits to replace the reservation `old`. That reservation then gets no new guarantee or
-    /// borrower, with which its holder could delay the take-over forever.
+    /// Records that `taker` is waiting to replace the reservation `old`. That reservation then gets no new guarantees
+    /// or borrowers, which its holder could use to delay the take-over forever.
     fn announce_take_over(&mut self, old: SessionId, taker: SessionId) {
-        // An earlier take-over or an operator has the same effect already.
+        // An earlier take-over or an operator has already had the same effect.
         if self.sessions.is_ending(old) {
             return;
         }
@@ -220,7 +220,7 @@ impl Machine {
         }
     }
 
-    /// The text of the quota (L37) or cluster limit that refuses one more reservation. `None` if there is room.
+    /// The message for the quota (L37) or cluster limit that prevents one more reservation. `None` if there is room.
     fn limit_for(&self, source: Source, owner: &str, quota: Option<u64>) -> Option<String> {
         // A take-over within one identity frees as many lock entries as it takes.
         if let Source::Reservation(id) = source
@@ -230,7 +230,8 @@ impl Machine {
             return None;
         }
 
-        // The reservation's session counts as `PARKING_ENTRIES`, and a held lock as 1. A taker's grant counts already.
+        // The reservation's session counts as `PARKING_ENTRIES`, and a held lock as 1. A taker's grant is already
+        // counted.
         let entries = match source {
             Source::FreeLock | Source::Reservation(_) => PARKING_ENTRIES + 1,
             Source::FreePermit(_) => PARKING_ENTRIES + PERMIT_ENTRIES,
@@ -242,7 +243,7 @@ impl Machine {
             return Some(quota_reached("lock-entries", most, owner));
         }
 
-        // A take-over replaces one reservation by another, so the cluster's totals do not change.
+        // A take-over replaces one reservation with another, so the cluster's totals do not change.
         if matches!(source, Source::Reservation(_)) {
             return None;
         }
@@ -255,10 +256,10 @@ impl Machine {
         None
     }
 
-    /// Makes a reservation, which has no term yet, and gives it the lock or permit. Returns its id.
+    /// Creates a reservation, without a duration yet, and gives it the lock or permit. Returns its id.
     fn reserve(&mut self, take: &Take, name: &LockName, owner: &str, source: Source) -> SessionId {
-        // The old reservation ends first, because a lock has at most one. It keeps the lock until the new one exists,
-        // so that no waiter gets in.
+        // The old reservation ends first, because a lock can only have one. It keeps the lock until the new one exists,
+        // so that no waiter can slip in.
         if let Source::Reservation(old) = source {
             debug_assert!(self.may_take_over(old, take.take_over), "L42: a take-over breaks a promise of {old}");
             self.statistics.forced += 1;
@@ -278,7 +279,7 @@ impl Machine {
             Source::Permit(token) => self.move_permit(token, id),
             Source::Reservation(old) => _ = self.clean_up(old, SWEEP_MAX_STEPS),
         }
-        // With a limit of 0, `acquire_permit` refuses even the first permit of a session.
+        // With a limit of 0, `acquire_permit` rejects even a session's first permit.
         debug_assert!(
             self.sessions.has_its_resource(id, &take.resource(name), &self.table, &self.semaphores)
                 || self.limits.waiters_per_session == 0,
@@ -287,7 +288,7 @@ impl Machine {
         id
     }
 
-    /// Opens the session of a reservation, and enters it into the indexes. Returns its id.
+    /// Opens a reservation's session and adds it to the indexes. Returns its id.
     fn open_reservation(&mut self, take: &Take, name: &LockName, owner: &str) -> SessionId {
         debug_assert!(
             self.reservation_by(&take.resource(name), owner, &take.holder).is_none_or(|earlier| earlier.is_forced),
@@ -319,13 +320,13 @@ impl Machine {
         id
     }
 
-    /// Gives a reservation a lock that has no holder and no waiter.
+    /// Grants a lock that has no holders or waiters to a reservation.
     pub(super) fn grant_free_lock(&mut self, reservation: SessionId, name: &LockName) {
         let (table, mut context) = self.table_and_context();
         table.acquire_free(&mut context, reservation, name, NO_REQUEST, Mode::Exclusive);
     }
 
-    /// Extends a reservation and asks for a guarantee, unless it has ended or an operator is ending it.
+    /// Extends a reservation and requests a guarantee, unless it has ended or an operator is ending it.
     fn on_extend(&mut self, id: SessionId, term: Term, owner: &str) -> Answer {
         match self.own_reservation(id, owner)? {
             Some(session) if !session.is_evicted => Ok(self.extend(id, term, true)),
@@ -333,12 +334,14 @@ impl Machine {
         }
     }
 
-    /// Lets a reservation last for at least `term`, makes a guarantee if that is wanted and allowed, and answers.
+    /// Extends a reservation to last at least `term`, issues a guarantee if one is requested and allowed, and returns
+    /// the answer.
     fn extend(&mut self, id: SessionId, term: Term, wants_promise: bool) -> ReservationAnswer {
         debug_assert!(self.waits_after_restore().is_none(), "L44: a term begins during the wait");
         self.sessions.lengthen(self.applied, id, term, self.time);
 
-        // A reservation whose lock is borrowed has no grant to guarantee. One that is ending must not delay its end.
+        // A reservation whose lock is borrowed has no grant to guarantee, and one that is ending must not delay its own
+        // end.
         let makes_guarantee = wants_promise && self.reserved_token(id).is_some() && !self.sessions.is_ending(id);
         let promise_ms =
             if makes_guarantee { self.sessions.guarantee(self.applied, id, term, self.time) } else { None };
@@ -349,15 +352,15 @@ impl Machine {
         ReservationAnswer::Reserved(Box::new(Reserved { reservation, is_new, promise_ms, replaced: None }))
     }
 
-    /// Ends a reservation for its owner. The answer lists it, or is empty if it had ended before.
+    /// Frees a reservation for its owner. The answer lists it, or is empty if it had already ended.
     fn on_free(&mut self, id: SessionId, owner: &str) -> Answer {
-        // Refuses the call of another identity.
+        // Reject a call from another identity.
         self.own_reservation(id, owner)?;
         let Some(freed) = self.reservation(id) else {
             return Ok(ReservationAnswer::Found(Vec::new()));
         };
 
-        // Takes ignore a reservation that an operator has ended. So those that wait behind it want a new one.
+        // Takes ignore a reservation that an operator has ended, so those waiting behind it want a new one.
         if !freed.is_forced {
             self.make_takers_obsolete(&freed);
         }
@@ -365,8 +368,8 @@ impl Machine {
         Ok(ReservationAnswer::Found(vec![freed]))
     }
 
-    /// Marks the holder's takers that still ask for a reservation that is being freed. Their takes are repetitions that
-    /// have not noticed the reservation. They must not make it again (L41).
+    /// Marks as obsolete the holder's takers that are still asking for a reservation that is being freed. Their takes
+    /// are retries that have not noticed the reservation, and must not recreate it (L41).
     fn make_takers_obsolete(&mut self, freed: &Reservation) {
         let agents = self.sessions.agents_of(freed.id);
         let takers = agents.filter(|(id, session)| self.is_taker_of(freed, *id, session));
@@ -381,7 +384,8 @@ impl Machine {
         }
     }
 
-    /// Whether a session of the same holder has got this reservation, or has asked for its lock or permit as a taker.
+    /// Whether a session of the same holder has obtained this reservation, or has asked for its lock or permit as a
+    /// taker.
     fn is_taker_of(&self, reservation: &Reservation, id: SessionId, session: &Session) -> bool {
         if session.is_borrower() {
             return false;
@@ -395,7 +399,7 @@ impl Machine {
         }
     }
 
-    /// Makes a client's session a taker or borrower, unless it has a role already. Returns its role afterwards.
+    /// Makes a client session a taker or borrower, unless it already has a role. Returns its resulting role.
     fn give_part(&mut self, id: SessionId, part: Part) -> Result<Role, Refusal> {
         if !self.is_served(id) {
             return Err(Refusal::SessionGone);
@@ -407,7 +411,7 @@ impl Machine {
         Ok(role)
     }
 
-    /// The session of a live reservation. Returns an error if it belongs to another identity.
+    /// The session of a live reservation. Fails if it belongs to another identity.
     fn own_reservation(&self, id: SessionId, owner: &str) -> Result<Option<&Session>, Refusal> {
         match self.sessions.live(id).filter(|session| session.reservation().is_some()) {
             Some(session) if *session.owner != *owner => {

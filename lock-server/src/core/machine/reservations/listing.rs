@@ -1,4 +1,4 @@
-//! What clients and the metrics see of reservations.
+//! How reservations appear to clients and in metrics.
 
 use std::ops::Bound::{Excluded, Unbounded};
 use std::time::Duration;
@@ -23,7 +23,7 @@ impl Machine {
 
         // A reservation lacks a token only while a borrower holds its lock.
         let borrower = if token.is_none() { self.holders_of(name).pop() } else { None };
-        // The deadline includes a margin that the holder has not asked for.
+        // The deadline includes a margin that the holder did not ask for.
         let term_end_us = session.deadline_us.saturating_sub(stored.margin_us);
         let lasts_forever = session.deadline_us == u64::MAX;
         let left_ms = if lasts_forever { None } else { Some(ms_until(term_end_us)) };
@@ -58,7 +58,7 @@ impl Machine {
         }
     }
 
-    /// A page of the reservations whose name has this prefix, or is equal to it.
+    /// A page of the reservations whose name starts with or equals this prefix.
     pub fn reservations(
         &self,
         prefix: &str,
@@ -71,7 +71,7 @@ impl Machine {
         Page { entries, more }
     }
 
-    /// The names and ids of the reservations with this prefix, behind the last entry of the previous page.
+    /// The names and ids of the reservations with this prefix, after the last entry of the previous page.
     fn reservations_from(
         &self,
         prefix: &str,
@@ -89,17 +89,18 @@ impl Machine {
         self.sessions.reservations.len()
     }
 
-    /// Longest service time for which one reservation has kept a present waiter waiting. The work grows with the
-    /// number of waiters, and not with that of the reservations.
+    /// The longest that any reservation has blocked a current waiter, in service time. The cost grows with the number
+    /// of waiters, not the number of reservations.
     pub(crate) fn oldest_reservation_wait(&self) -> Duration {
         let starts_us = [self.first_wait_for_reserved_lock_us(), self.first_wait_for_reserved_permit_us()];
         let Some(oldest_us) = starts_us.into_iter().flatten().min() else { return Duration::ZERO };
         Duration::from_millis(self.time.ms_since(oldest_us))
     }
 
-    /// Earliest service time since which a reservation has kept the first waiter of its lock waiting.
+    /// Earliest service time since which a reservation has blocked the first waiter for its lock.
     fn first_wait_for_reserved_lock_us(&self) -> Option<u64> {
-        // The index of revokes has the locks with waiters, by holder. Only a session with a part holds a reserved lock.
+        // The revoke index lists the locks with waiters, by holder. Only a session with a part can hold a reserved
+        // lock.
         let holders = self.effects.asked.iter();
         let holders = holders.filter(|(id, _)| self.sessions.get(**id).is_some_and(|holder| holder.part.is_some()));
         let starts_us = holders.flat_map(|(_, names)| names).filter_map(|name| {
@@ -110,7 +111,7 @@ impl Machine {
         starts_us.min()
     }
 
-    /// Earliest service time since which a waiter of a semaphore has waited while one of its permits was reserved.
+    /// Earliest service time since which a semaphore's waiter has waited while one of its permits was reserved.
     fn first_wait_for_reserved_permit_us(&self) -> Option<u64> {
         let index = &self.sessions.reservations;
         let has_reserved_permits = index.len() > index.locks.len();
@@ -121,7 +122,7 @@ impl Machine {
         let starts_us = self.semaphores.waiting.iter().filter_map(|token| {
             let waiter = self.semaphores.permits.get(token)?;
             let with_name = (waiter.name.clone(), SessionId(0))..=(waiter.name.clone(), SessionId(u64::MAX));
-            // The oldest reservation has the lowest id. That of a lock with the same name does not count.
+            // The oldest reservation has the lowest id. A reservation of a lock with the same name does not count.
             let (_, oldest) = index.by_name.range(with_name).find(|(name, id)| index.of_lock(name) != Some(*id))?;
             self.blocks_since_us(*oldest, waiter.since_us)
         });

@@ -1,18 +1,18 @@
-//! Locks and permits that a name holds for a term (L41 to L44).
+//! Locks and permits that a named holder keeps for a duration (L41 to L44).
 //!
-//! A reservation is a parking session (`parking.rs`) without a ticket. Its deadline is the end of its term. Its lease
-//! only determines how often the primary ticks, and so how late the term can end.
+//! A reservation is a parking session (`parking.rs`) without a ticket, whose deadline is the end of its duration (its
+//! *term*). Its lease only determines how often the primary ticks, and therefore how late the reservation can expire.
 //!
-//! The *holder* of a reservation is a label that the caller chooses. A *guarantee* is a time during which an operator
-//! waits before ending the reservation. The *agents* of a holder are the client sessions that act for it: its borrowers
-//! and takers (see [`Role`]). A *tick cap* is the most service time that one tick adds for a lease (`time.rs`).
+//! The *holder* of a reservation is a label chosen by the caller. A *guarantee* is a period that an operator must wait
+//! out before ending the reservation. A holder's *agents* are the client sessions that act for it: its borrowers and
+//! takers (see [`Role`]). A *tick cap* is the maximum service time that one tick adds for a lease (`time.rs`).
 //!
 //! # Invariants
 //!
-//! - A live reservation of a permit holds that permit. A live reservation of a lock holds that lock exclusively, or
-//!   one of its borrowers does. So a lock has at most one live reservation. A reservation waits in no queue.
-//! - An identity has at most one live reservation for each holder and resource, apart from forced ones.
-//! - Only an operator moves a deadline back, and only to the end of the guarantees.
+//! - A live reservation of a permit holds that permit. A live reservation of a lock holds that lock exclusively, or one
+//!   of its borrowers does, so a lock has at most one live reservation. A reservation never waits in a queue.
+//! - An identity has at most one live reservation per holder and resource, not counting forced ones.
+//! - Only an operator can move a deadline earlier, and only as far as the end of the guarantees.
 
 mod borrowing;
 mod calls;
@@ -35,12 +35,12 @@ use super::sessions::{Ending, Session, Sessions};
 use super::table::Table;
 use super::time::{ServiceTime, micros, tick_cap_us};
 
-/// Stands for the acquire in the grant of a reservation. Clients begin with the number 1.
+/// Placeholder for the acquire's request number in a reservation's grant. Clients start at 1.
 pub(super) const NO_REQUEST: RequestNumber = RequestNumber(0);
-/// A term is lengthened by this fraction, 200 ppm, because the clock of a member can run fast by 100 ppm.
+/// A duration is extended by this fraction, 200 ppm, because a member's clock can run fast by 100 ppm.
 const DRIFT_DIVISOR: u32 = 5000;
 
-/// The part that a session plays for a holder. Its bytes are part of snapshots.
+/// The part that a session plays for a holder. Its encoding is part of the snapshot format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Part {
     holder: String,
@@ -54,27 +54,27 @@ enum Role {
     Reservation(Stored),
     /// Its exclusive acquires borrow the holder's reserved locks.
     Borrower,
-    /// It waits for a grant that is to become a reservation.
+    /// It is waiting for a grant that will become a reservation.
     Taker,
-    /// A taker whose holder has got and freed the reservation through another call.
+    /// A taker whose holder has obtained and freed the reservation through another call.
     ObsoleteTaker,
-    /// A taker that has got this reservation. It repeats its take if the answer is lost.
+    /// A taker that has obtained this reservation. It repeats its take if the answer is lost.
     AnsweredTaker(SessionId),
 }
 
-/// The state of a reservation beyond that of its session. Times are service time in µs.
+/// The state that a reservation needs in addition to its session. Times are service time in µs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Stored {
     resource: Resource,
     note: String,
     /// Time of the first take.
     since_us: u64,
-    /// Time by which the deadline exceeds the term that the holder has asked for.
+    /// How far the deadline exceeds the duration that the holder requested.
     margin_us: u64,
     /// End of the guarantees. 0 before the first one.
     guaranteed_until_us: u64,
-    /// Length of the longest guarantee. A restore waits for it, as the holder can have got another one after the
-    /// backup.
+    /// Length of the longest guarantee. A restore waits this long, because the holder may have obtained another one
+    /// after the backup.
     longest_guarantee_us: u64,
     /// The session of the latest take-over that had to wait.
     rival: Option<SessionId>,
@@ -118,7 +118,7 @@ impl Session {
         self.has_role(&Role::Borrower)
     }
 
-    /// Whether it is a parking session that waits for a claim.
+    /// Whether this is a parking session that is waiting for a claim.
     pub(super) fn has_ticket(&self) -> bool {
         self.is_parking && self.part.is_none()
     }
@@ -127,7 +127,7 @@ impl Session {
         Duration::from_micros(self.reservation().map_or(0, |stored| stored.longest_guarantee_us))
     }
 
-    /// Moves the end of the guarantees, if the session is a reservation that has made one.
+    /// Postpones the end of the guarantees, if the session is a reservation that has issued one.
     pub(super) fn postpone_guarantee(&mut self, by_us: u64) {
         if let Some(stored) = self.reservation_mut()
             && stored.guaranteed_until_us > 0
@@ -138,7 +138,7 @@ impl Session {
 }
 
 impl Sessions {
-    /// Enters a live session into the indexes, and counts the entries of a reservation.
+    /// Adds a live session to the indexes, and counts a reservation's entries.
     pub(super) fn add_part(&mut self, id: SessionId) {
         let Some((resource, owner, holder)) = self.key_of(id) else { return };
         let index = &mut self.reservations;
@@ -154,7 +154,7 @@ impl Sessions {
         self.charge(id, PARKING_ENTRIES);
     }
 
-    /// The opposite of [`Sessions::add_part`].
+    /// Undoes [`Sessions::add_part`].
     pub(super) fn remove_part(&mut self, id: SessionId) {
         let Some((resource, owner, holder)) = self.key_of(id) else { return };
         let index = &mut self.reservations;
@@ -176,7 +176,7 @@ impl Sessions {
         for (id, session) in self.iter().filter(|(_, session)| !session.dead) {
             let Some(stored) = session.reservation() else { continue };
 
-            // A reservation has no client, and waits in no queue.
+            // A reservation has no client, and never waits in a queue.
             if !session.is_parking || !session.waiting.is_empty() {
                 return false;
             }
@@ -204,14 +204,14 @@ impl Sessions {
         }
     }
 
-    /// The resource if the live session is a reservation, its identity, and its holder.
+    /// A live session's resource (if it is a reservation), identity and holder.
     fn key_of(&self, id: SessionId) -> Option<(Option<Resource>, Owner, String)> {
         let session = self.live(id)?;
         let holder = session.part.as_ref()?.holder.clone();
         Some((session.reservation().map(|stored| stored.resource.clone()), session.owner.clone(), holder))
     }
 
-    /// The borrowers and takers that have the identity and the holder of a reservation.
+    /// The borrowers and takers with the same identity and holder as a reservation.
     fn agents_of(&self, reservation: SessionId) -> impl Iterator<Item = (SessionId, &Session)> {
         let range = self.key_of(reservation).map(|(_, owner, holder)| {
             (owner.clone(), holder.clone(), SessionId(0))..=(owner, holder, SessionId(u64::MAX))
@@ -220,14 +220,14 @@ impl Sessions {
         agents.filter_map(|&(_, _, id)| Some((id, self.live(id)?)))
     }
 
-    /// Lets a reservation last for at least this term from now on (L41).
+    /// Extends a reservation to last at least this long from now (L41).
     fn lengthen(&mut self, op: u64, id: SessionId, term: Term, now: ServiceTime) {
         let Some(session) = self.get_mut(id) else { return };
         debug_assert!(!session.is_evicted, "L42: reservation {id} is extended after an operator has ended it");
         let term = term.duration();
 
-        // The margin keeps the term from ending early in real time. It covers a fast clock, and the time from before
-        // this op that the next tick adds.
+        // The margin keeps the reservation from expiring early in real time. It covers a fast clock, and the time from
+        // before this op that the next tick adds.
         let lease = session.lease.max(term.min(LEASE_MAX));
         let margin_us = micros(term / DRIFT_DIVISOR).saturating_add(tick_cap_us(lease));
         let deadline_us = now.renewed_until(term).saturating_add(margin_us);
@@ -243,11 +243,11 @@ impl Sessions {
         self.reschedule(op, id, lease, deadline_us);
     }
 
-    /// Records a guarantee within the term (L42). Returns its length in ms.
+    /// Records a guarantee that lies within the reservation's duration (L42). Returns its length in ms.
     fn guarantee(&mut self, op: u64, id: SessionId, term: Term, now: ServiceTime) -> Option<u64> {
         let session = self.get_mut(id)?;
         let guarantee = term.duration().min(PROMISE_MAX);
-        // Like a term, a guarantee gets a margin for a fast clock and for the next tick.
+        // Like the duration, a guarantee gets a margin for a fast clock and for the next tick.
         let until_us = now.delayed_until(guarantee + guarantee / DRIFT_DIVISOR, session.lease);
         debug_assert!(until_us <= session.deadline_us, "L42: a promise outlasts the term of {id}");
 
@@ -260,8 +260,8 @@ impl Sessions {
 }
 
 impl Machine {
-    /// Ends a reservation for an operator, at the end of its guarantees or `now` (L42). Returns `None` if the session
-    /// is no live reservation.
+    /// Ends a reservation on behalf of an operator, when its guarantees run out or, with `now`, immediately (L42).
+    /// Returns `None` if the session is not a live reservation.
     pub(super) fn evict_reservation(&mut self, id: SessionId, now: bool) -> Option<Evicted> {
         let session = self.sessions.get_mut(id).filter(|session| !session.dead)?;
         let until_us = session.reservation()?.guaranteed_until_us.min(session.deadline_us);

@@ -1,4 +1,4 @@
-//! Carries reservations into a restored cluster (L44).
+//! Carries reservations over into a restored cluster (L44).
 
 use lock_protocol::{FencingToken, Open, Resource};
 
@@ -8,8 +8,8 @@ use crate::core::machine::semaphores::Permit;
 use crate::core::machine::sessions::Session;
 
 impl Machine {
-    /// Copies the reservations of the old cluster with their ids. Each takes one op number as its new token. No holder
-    /// can extend its term during the wait, so the terms end later by that time.
+    /// Copies the old cluster's reservations, keeping their ids. Each uses up one op number as its new token. Holders
+    /// cannot extend their reservations during the waiting period, so every reservation is extended by that much.
     pub(in crate::core::machine) fn adopt_reservations(&mut self, old: &Machine) {
         let wait_us = self.opens_from_us.saturating_sub(self.time.0);
         for (id, session) in old.sessions.iter().filter(|(_, session)| !session.dead && !session.is_evicted) {

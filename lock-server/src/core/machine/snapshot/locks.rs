@@ -1,11 +1,12 @@
-//! The records of locks in a snapshot, and the checks when they are read.
+//! Lock records in a snapshot, and the checks made when reading them.
 //!
 //! ```text
 //!   name │ last change │ holders by session │ waiters by place │ from format 7: values by session
 //! ```
 //!
-//! Each list begins with its length, as postcard encodes a `Vec`. Decoding a million locks is most of a restart, so the
-//! fields go directly into the lock. Moving them through nested structs first takes longer than reading them.
+//! Each list begins with its length, as postcard encodes a `Vec`. Decoding a million locks accounts for most of a
+//! restart, so the fields are read directly into the lock. Moving them through nested structs first would take longer
+//! than reading them.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +20,7 @@ use crate::core::machine::sessions::Sessions;
 use crate::core::machine::values::GrantValue;
 use crate::core::machine::versioned::Object;
 
-/// Size of the shortest record of a lock. A wrong count in the header thus cannot claim much memory.
+/// Size of the smallest lock record. It keeps a wrong count in the header from reserving much memory.
 const LOCK_RECORD_MIN_BYTES: usize = 10;
 
 /// The names that each session holds, in order, and how many of them are exclusive.
@@ -74,7 +75,7 @@ impl Object<LockName> for Lock {
     }
 }
 
-/// Reads the locks, and enters their waiters into the sessions. Also returns what each session holds.
+/// Reads the locks, and adds their waiters to the sessions. Also returns what each session holds.
 pub(super) fn take_locks(
     rest: &mut &[u8],
     header: &HeaderRecord,
@@ -95,7 +96,7 @@ pub(super) fn take_locks(
         if waiter_count > 0 {
             take_waiters(rest, waiter_count, format, &name, lock.full(changed), sessions)?;
         }
-        // A lock with waiters can lack a holder, because a lock set at the head can still wait for another lock.
+        // A lock with waiters can have no holder, because a lock set at the head may still be waiting for another lock.
         check(waiter_count > 0 || lock.holders().next().is_some(), "a lock has no holder")?;
         let value_count: usize = if format >= Format::V7 { take(rest)? } else { 0 };
         if value_count > 0 {
@@ -112,7 +113,7 @@ pub(super) fn take_locks(
     Ok((locks, held))
 }
 
-/// Reads the holders of a lock that the op `changed` has last changed, and returns the lock with them.
+/// Reads the holders of a lock that was last changed by op `changed`, and returns the lock with them.
 fn take_holders(rest: &mut &[u8], changed: u64) -> Result<Lock, SnapshotError> {
     let count: usize = take(rest)?;
     let mut holders = BTreeMap::new();
@@ -121,7 +122,7 @@ fn take_holders(rest: &mut &[u8], changed: u64) -> Result<Lock, SnapshotError> {
         check((1..=changed).contains(&token.0), "a lock was granted by a later op")?;
         let grant = Grant::new(session, acquire, since_us, token, mode);
 
-        // The usual lock has not changed since its only grant, whose token is the number of its op. Such a lock has a
+        // A typical lock has not changed since its only grant, whose token is the number of its op. Such a lock uses a
         // short form that saves memory.
         if count == 1 && token.0 == changed {
             return Ok(Lock::Simple(grant));
@@ -133,7 +134,7 @@ fn take_holders(rest: &mut &[u8], changed: u64) -> Result<Lock, SnapshotError> {
     Ok(Lock::Full(Box::new(FullLock { holders, ..FullLock::unheld(changed) })))
 }
 
-/// Reads the queue of a lock, and enters each waiter into the index of its session.
+/// Reads a lock's queue, and adds each waiter to its session's index.
 fn take_waiters(
     rest: &mut &[u8],
     count: usize,

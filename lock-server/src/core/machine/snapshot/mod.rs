@@ -1,28 +1,25 @@
-//! Snapshots: the whole state as bytes, at once or in parts, and back.
+//! Snapshots: serialising the whole state, all at once or in parts, and reading it back.
 //!
 //! ```text
 //!   magic and version (8) │ header │ sessions by id │ locks by name │ permits by token │ marks by name
 //! ```
 //!
-//! While a restored cluster waits, its wait precedes all this; see `restored.rs`.
+//! During a restored cluster's waiting period, all of this is preceded by the end of that period; see `restored.rs`.
 //!
-//! Records are in postcard, one after the other, so neither side needs the whole state twice. The
-//! header has their number. Indexes are derived, not stored: what a session holds and waits for,
-//! the locks of a lock set, deadlines, nonces and revokes. Reading checks everything that the
-//! machine relies on, and fails if the state contradicts itself. It does not check whether the
-//! bytes are those that were written. rsm does that: by checksums on the medium, and by a digest if
-//! they come from another member.
+//! Records are postcard-encoded one after another, so neither side needs two copies of the state, and the header holds
+//! their count. Indexes are derived rather than stored: what a session holds and waits for, the locks in a lock set,
+//! deadlines, nonces and revokes. Reading checks everything that the machine relies on, and fails if the state is
+//! inconsistent. It does not check that the bytes are the ones that were written. rsm does that, with checksums on the
+//! medium and with a digest if they come from another member.
 //!
-//! A snapshot in parts writes the header when it begins. The sessions and locks are frozen at that
-//! moment (see `versioned.rs`). So the joined parts are equal to what [`Machine::write_snapshot`]
-//! would have returned then.
+//! A snapshot in parts writes the header when it begins, and the sessions and locks are frozen at that moment (see
+//! `versioned.rs`). The concatenated parts therefore equal what [`Machine::write_snapshot`] would have returned then.
 //!
 //! # Formats
 //!
-//! There are seven formats, and a member writes the oldest one that can express the state. So members
-//! of two releases can work together and exchange snapshots, and a downgrade is possible, until a
-//! client uses a feature that needs the newer format. The state alone determines the format, so all
-//! members write the same bytes.
+//! There are seven formats, and a member writes the oldest one that can represent the state. This lets members of two
+//! versions run together and exchange snapshots, and allows a downgrade, until a client uses a feature that needs the
+//! newer format. The format depends only on the state, so all members write the same bytes.
 //!
 //! # Replay
 //!
@@ -55,26 +52,26 @@ use super::time::ServiceTime;
 use super::tokens::FLOOR_END;
 use super::versioned::Object;
 
-/// "PLUMLK", then the version of the format.
+/// "PLUMLK", followed by the format version.
 const MAGIC_NAME: [u8; 7] = *b"PLUMLK\x00";
 
 /// The format of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd)]
 pub(super) enum Format {
-    /// Cannot express session options, retained locks and waiting lock sets.
+    /// Cannot represent session options, retained locks or waiting lock sets.
     V3,
-    /// Can express all of them, but no values of locks.
+    /// Can represent all of those, but not lock values.
     V6,
-    /// Can also express values of locks.
+    /// Adds lock values.
     V7,
-    /// Can also express permits and marks. Their numbers follow the header.
+    /// Adds permits and marks, whose counts follow the header.
     V8,
-    /// Can also express the owners of sessions and marks, and the outcomes of runs.
+    /// Adds the owners of sessions and marks, and run outcomes.
     V9,
-    /// Marks level 7. The optional offset of the tokens follows the numbers of permits and marks.
-    /// Each session ends with whether it is a parking session.
+    /// Indicates level 7. The optional token offset follows the permit and mark counts. Each session ends with a flag
+    /// that says whether it is a parking session.
     V10,
-    /// Marks level 10. Each session ends with its part in a reservation, if it has one.
+    /// Indicates level 10. Each session ends with its part in a reservation, if it has one.
     V11,
 }
 
@@ -151,17 +148,18 @@ impl Machine {
         bytes
     }
 
-    /// The oldest format that can express the state. It records the level, so a restart must find the same one.
+    /// The oldest format that can represent the state. The format records the level, so a restart must arrive at the
+    /// same one.
     fn snapshot_format(&self) -> Format {
-        // Each flag says that the log has had an op of a newer protocol revision, also called a level. Levels and
-        // formats are numbered separately. Each format includes the earlier ones.
+        // Each flag says that the log has contained an op from a newer protocol revision, also called a level. Levels
+        // and formats are numbered separately, and each format includes the earlier ones.
         if self.has_level_10 {
             return Format::V11;
         }
         if self.sessions.has_level_7 {
             return Format::V10;
         }
-        // The features for teams include the owners of sessions and marks.
+        // The teams features include the owners of sessions and marks.
         if self.has_teams_enabled {
             return Format::V9;
         }
@@ -245,8 +243,7 @@ impl Machine {
         self.walk = None;
     }
 
-    /// Replaces the state. Afterwards the machine does not serve. After an error the state is
-    /// unchanged.
+    /// Replaces the state, and leaves the machine not serving. On error, the state is unchanged.
     pub(super) fn restore_snapshot(&mut self, snapshot: &[u8]) -> Result<(), SnapshotError> {
         let (opens_from_us, snapshot) = take_wait(snapshot);
         let (magic, mut rest) = snapshot.split_first_chunk::<8>().ok_or(SnapshotError::Magic)?;
@@ -261,7 +258,8 @@ impl Machine {
         let (mut sessions, forced) = take_sessions(&mut rest, &header, format)?;
         check(may_wait(opens_from_us, time, &sessions), "it waits after a restore, and has sessions")?;
         check_recoveries(&header, &sessions)?;
-        // Inserting the sessions has queued recoveries for an assignment, but the snapshot has all assignments.
+        // Inserting the sessions queued their recoveries for assignment, but the snapshot already contains all
+        // assignments.
         sessions.recoveries.clear_pending();
 
         let (locks, held) = take_locks(&mut rest, &header, format, &mut sessions)?;
@@ -279,7 +277,7 @@ impl Machine {
         let mut effects = Effects::default();
         table.derive_revokes(&mut effects);
 
-        // Nothing can fail from here on. The limit on entries and the statistics are not in snapshots, so they stay.
+        // Nothing can fail from here on. The entry limit and the statistics are not in snapshots, so they are kept.
         *self = Machine {
             limits: Limits { entries: self.limits.entries, ..header.limits },
             applied: header.applied,
@@ -327,7 +325,7 @@ fn take_sessions(
         forced.extend(std::mem::take(&mut v3.forced).into_iter().map(|forced| (v3.id, forced)));
         let (id, mut session) = record.check(header)?;
 
-        // Each later format appends fields to the record. In an earlier format, they keep their defaults.
+        // Each later format appends fields to the record. In earlier formats, they keep their defaults.
         if format >= Format::V9 {
             let OwnerRecord { owner, parent, is_evicted } = take(rest)?;
             check(parent < Some(id), "a session is older than its parent")?;
@@ -357,7 +355,7 @@ fn enter_held(held: Held, sessions: &mut Sessions) -> Result<(), SnapshotError> 
     Ok(())
 }
 
-/// Checks the forced grants against the locks, and enters them into their sessions.
+/// Checks the forced grants against the locks, and adds them to their sessions.
 fn enter_forced(
     forced: Vec<(SessionId, ForcedRecord)>,
     header: &HeaderRecord,
@@ -403,7 +401,7 @@ fn put(bytes: &mut Vec<u8>, record: &impl Serialize) {
     postcard::to_extend(record, bytes).expect("postcard fails only for sequences of unknown length");
 }
 
-/// Decodes the next record, and advances `rest` behind it. Inlining keeps the fields of a lock in registers.
+/// Decodes the next record, and advances `rest` past it. Inlining keeps a lock's fields in registers.
 #[inline(always)]
 fn take<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<T, SnapshotError> {
     let (record, behind) = postcard::take_from_bytes(rest).map_err(|_| SnapshotError::Encoding)?;

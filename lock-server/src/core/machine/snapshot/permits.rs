@@ -1,4 +1,4 @@
-//! The records of permits and marks in a snapshot of format 8 or 9, and the checks when they are read.
+//! Permit and mark records in a format 8 or 9 snapshot, and the checks made when reading them.
 
 use lock_protocol::{FencingToken, LockName};
 use serde::{Deserialize, Serialize};
@@ -40,7 +40,7 @@ impl Object<LockName> for StoredMark {
     }
 }
 
-/// Reads `count` permits and builds their indexes. Returns an error if they break an invariant of `semaphores.rs`.
+/// Reads `count` permits and builds their indexes. Fails if they violate an invariant in `semaphores.rs`.
 pub(super) fn take_permits(
     rest: &mut &[u8],
     count: u64,
@@ -56,11 +56,11 @@ pub(super) fn take_permits(
         // A permit's token is the number of the op that asked for it.
         check(token.0 <= permit.changed && permit.changed <= header.applied, "a permit was changed by a later op")?;
 
-        // A dead session can have permits, but only until the sweep has cleaned up behind it.
+        // A dead session can have permits, but only until the sweep has cleaned up after it.
         let owner = sessions.get(permit.session);
         check(owner.is_some_and(|owner| !owner.is_swept()), "a permit has no session")?;
         check(semaphores.find(permit.session, permit.acquire).is_none(), "two permits have the same acquire")?;
-        // A permit that an operator has taken by force stays in the state until its session confirms the loss.
+        // A forcibly released permit stays in the state until its session confirms the loss.
         let forced = semaphores.of_session(permit.session).map_or(0, |owned| owned.forced.len());
         check(!permit.state.is_forced() || forced < FORCED_PERMITS_MAX, "a session has too many forced permits")?;
 
@@ -70,7 +70,7 @@ pub(super) fn take_permits(
             check(slot < permit.size.limit(), "a slot is beyond the limit")?;
             check(semaphore.is_none_or(|semaphore| !semaphore.slots.is_taken(slot)), "two permits have the same slot")?;
         }
-        // Permits are read in the order of their requests, and only the first waiter is ever granted (L33).
+        // Permits are read in request order, and only the first waiter is ever granted (L33).
         let is_behind_waiter = semaphore.is_some_and(|semaphore| !semaphore.waiters.is_empty());
         check(permit.state == PermitState::Waiting || !is_behind_waiter, "a permit has overtaken a waiter")?;
 

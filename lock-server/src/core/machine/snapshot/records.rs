@@ -1,8 +1,7 @@
-//! The records of sessions in a snapshot, and the checks when they are read.
+//! Session records in a snapshot, and the checks made when reading them.
 //!
-//! postcard writes the fields of a struct one after the other, with nothing around them. So a
-//! record of format 6 consists of the bytes of the record of format 3 and additional fields.
-//! Reading format 3 sets these fields to their defaults.
+//! postcard writes a struct's fields one after another with no framing, so a format 6 record is a format 3 record
+//! followed by additional fields. Reading format 3 sets those fields to their defaults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -88,8 +87,8 @@ impl SessionRecordV6 {
         SessionRecordV6 { v3, options: session.options.clone(), retention: session.retention.clone() }
     }
 
-    /// Checks the record and returns the session. The caller fills in the fields of later formats, and what the session
-    /// holds, waits for and has lost by force.
+    /// Checks the record and returns the session. The caller fills in the fields from later formats, and what the
+    /// session holds, waits for and has lost to forced releases.
     pub(super) fn check(self, header: &HeaderRecord) -> Result<(SessionId, Session), SnapshotError> {
         let SessionRecordV6 { v3, options, retention } = self;
         let lease = Duration::from_millis(v3.lease_ms);
@@ -101,8 +100,8 @@ impl SessionRecordV6 {
         let delay = Duration::from_millis(options.lock_delay_ms);
         check(delay <= LOCK_DELAY_MAX, "a lock delay is out of range")?;
         check(v3.dead || retention.is_none(), "a live session retains locks as a dead one")?;
-        // The window has the outcomes of requests that the client may repeat. The client has the answers to all
-        // requests below the floor.
+        // The window holds the outcomes of requests that the client may repeat. The client already has the answers to
+        // all requests below the floor.
         let mut window = Window::default();
         window.raise_floor(v3.floor);
         let mut last = None;
@@ -138,8 +137,8 @@ impl SessionRecordV6 {
     }
 }
 
-/// Checks that each recovery is assigned to a live session of its group, or has a reason to wait:
-/// there is no live session, or all of them have declined.
+/// Checks that each recovery is assigned to a live session in its group, or has a reason to wait: either there is no
+/// live session, or all of them have declined.
 pub(super) fn check_recoveries(header: &HeaderRecord, sessions: &Sessions) -> Result<(), SnapshotError> {
     for (_, session, retention) in sessions.retaining_after(None) {
         let Some((group, recovery)) = session.recovery() else {
@@ -167,8 +166,7 @@ impl ForcedRecord {
         ForcedRecord { name: name.clone(), token, mode, acquire, blocked_until_us }
     }
 
-    /// Enters the forced grant into its session. The session must hold the lock exactly if the lock
-    /// is still blocked.
+    /// Adds the forced grant to its session. The session must hold the lock if and only if the lock is still blocked.
     pub(super) fn enter(
         self,
         session: SessionId,

@@ -1,6 +1,6 @@
 //! Access rules: what each client may do to which locks.
 //!
-//! The rules are in a TOML file of their own, because a member reads them again while it runs:
+//! The rules live in their own TOML file, because a member reloads them while it runs:
 //!
 //! ```toml
 //! [[rule]]
@@ -10,19 +10,19 @@
 //! quota = { sessions = 100 }      # also lock-entries, watches, marks; for all prefixes together
 //! ```
 //!
-//! With a file, everything that no rule allows is refused. The member that receives a request
-//! decides that before it makes an op, so members with different files still execute the same ops.
-//! Releasing, cancelling, renewing a session, ending it, and upgrading a held lock are always
-//! allowed. If a changed file is wrong or allows nothing, the old rules stay in use.
+//! With a file, anything that no rule allows is rejected. The member that receives a request decides this before
+//! creating an op, so members with different files still execute the same ops. Releasing, cancelling, renewing or
+//! ending a session, and upgrading a held lock are always allowed. If a changed file is invalid or allows nothing, the
+//! old rules stay in effect.
 //!
 //! Without a file, the [`built_in`] rules apply. Without TLS, clients have no names, so everything is allowed.
 //!
 //! # Identities
 //!
-//! A certificate has the rights of all its names, but its use counts for one of them, its *identity*:
-//! the name with the first quota in the file, else the name with the first rule, else its lowest URI,
-//! else its lowest DNS name. So hosts with a common name share its quota, and a further name without a
-//! quota evades none. The quota of `"*"` gives each identity the limits that its own quota leaves out.
+//! A certificate has the permissions of all its names, but its usage is charged to just one of them, its identity: the
+//! name with the first quota in the file, or else the name with the first rule, its lowest URI, or its lowest DNS name,
+//! in that order. Hosts with a common name therefore share its quota, and adding a name without a quota does not evade
+//! one. The quota for `"*"` gives each identity the limits that its own quota leaves out.
 
 pub(crate) mod built_in;
 mod rules;
@@ -44,7 +44,7 @@ use wire::input::quoted;
 use self::rules::{Rule, Rules};
 use super::owners::CertificateNames;
 
-/// An action that a rule can allow. Variants are only added at the end, because fingerprints have their numbers.
+/// An action that a rule can allow. New variants are only appended, because fingerprints include their numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Action {
@@ -52,19 +52,19 @@ pub(crate) enum Action {
     Acquire,
     /// Query or watch the holders and waiters of locks and semaphores, and list marks.
     List,
-    /// End grants and permits by force, and delete marks.
+    /// Forcibly release grants and permits, and delete marks.
     ForceRelease,
     /// Add, remove and replace members.
     Members,
     /// Make another member primary.
     Promote,
-    /// Fetch the whole state, including the secrets of sessions.
+    /// Fetch the whole state, including session secrets.
     Backup,
-    /// Make and extend reservations. It also needs `Acquire`.
+    /// Create and extend reservations, which also requires `Acquire`.
     Reserve,
 }
 
-/// The rules in use. Clones share them.
+/// The rules in effect. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct Access(Arc<Inner>);
 
@@ -79,8 +79,7 @@ struct Inner {
     is_rejected: AtomicBool,
 }
 
-/// Time of the last change of content or permissions (s, ns), inode and size of a file. `None` if it
-/// cannot be examined.
+/// A file's last content or permission change (s, ns), inode and size. `None` if it cannot be examined.
 type Stamp = Option<(i64, i64, u64, u64)>;
 
 /// A client, identified by the names in its certificate.
@@ -90,15 +89,16 @@ pub(crate) struct Caller {
     names: Option<CertificateNames>,
     /// `None` without a rules file.
     access: Option<Access>,
-    /// Whether the built-in rules apply, and keep this client from managing the cluster.
+    /// Whether the built-in rules apply and prevent this client from managing the cluster.
     is_unprivileged: bool,
 }
 
 impl Access {
-    /// Reads the file. One that allows nothing counts as rejected, but applies for lack of earlier rules.
+    /// Reads the file. One that allows nothing counts as rejected, but still applies because there are no earlier
+    /// rules.
     ///
     /// # Errors
-    /// One line with the place and the cause.
+    /// Fails with a one-line message that gives the location and the cause.
     pub(crate) fn read(path: &Path) -> Result<Access, String> {
         let last_read = Mutex::new(stamp(path));
         let rules = Rules::read(path)?;
@@ -113,7 +113,7 @@ impl Access {
         })))
     }
 
-    /// Differs for different rules.
+    /// A value that changes when the rules do.
     pub(crate) fn generation(&self) -> u64 {
         self.0.generation.load(Ordering::Acquire)
     }
@@ -133,8 +133,8 @@ impl Access {
         self.0.rules.read().warnings()
     }
 
-    /// Refuses a prefix with `*`, which its author almost certainly meant as a wildcard. A member
-    /// only warns about it, because the first version accepted such a rule.
+    /// Rejects a prefix containing `*`, which its author almost certainly meant as a wildcard. A member only warns
+    /// about it, because the first version accepted such rules.
     pub(crate) fn check_prefixes(&self) -> Result<(), String> {
         for (number, Rule { prefix, .. }) in (1..).zip(&self.0.rules.read().rule) {
             if prefix.contains('*') {
@@ -149,7 +149,7 @@ impl Access {
         Ok(())
     }
 
-    /// Whether the last attempt to read the file has failed.
+    /// Whether the last attempt to read the file failed.
     pub(crate) fn is_rejected(&self) -> bool {
         self.0.is_rejected.load(Ordering::Relaxed)
     }
@@ -161,7 +161,7 @@ impl Access {
         }
     }
 
-    /// Reads the file again if it has changed.
+    /// Reloads the file if it has changed.
     pub(crate) fn refresh(&self) {
         let changed = *self.0.last_read.lock() != stamp(&self.0.path);
         if changed {
@@ -169,11 +169,10 @@ impl Access {
         }
     }
 
-    /// Reads the file again, even if it has not changed.
+    /// Reloads the file, even if it has not changed.
     pub(crate) fn read_again(&self) {
         let Inner { path, rules, generation, last_read, is_rejected } = &*self.0;
-        // The stamp is taken before the file is read. So if the file changes meanwhile, it is read
-        // again later.
+        // Take the stamp before reading the file, so that a change during the read triggers another reload.
         *last_read.lock() = stamp(path);
         let read = Rules::read(path).and_then(|read| match read.allow_nothing() {
             true => Err(format!(
@@ -216,8 +215,8 @@ impl Caller {
         Caller { names, access, is_unprivileged }
     }
 
-    /// Whether the client may take over the reservations of its own identity, but no others. That gives it nothing
-    /// new, because it could also release them. A rules file has no such permission.
+    /// Whether the client may take over its own identity's reservations, but no others. That gives it no new power,
+    /// because it could also release them. A rules file has no such permission.
     pub(crate) fn takes_over_only_its_own(&self) -> bool {
         self.is_unprivileged
     }
@@ -236,7 +235,7 @@ impl Caller {
         self.names.as_ref().map_or(&[], CertificateNames::all)
     }
 
-    /// The name under which the client's use is counted. Empty without TLS.
+    /// The name that the client's usage is charged to. Empty without TLS.
     pub(crate) fn identity(&self) -> String {
         match &self.access {
             _ if self.names.is_none() => String::new(),
@@ -252,8 +251,8 @@ impl Caller {
         rules.quota(&rules.identity(self.names()))
     }
 
-    /// Returns the refusal of each request, or `None` for an allowed one. A release is always allowed,
-    /// but loses a requeue that is not.
+    /// Returns each request's refusal, or `None` if it is allowed. A release is always allowed, but loses its requeue
+    /// if that is not.
     pub(crate) fn restrict(&self, requests: &mut [Request]) -> Vec<Option<Outcome>> {
         let refusal = |name: &LockName| self.check(Action::Acquire, name.as_str()).err();
         let reason = |request: &mut Request| match &mut request.command {
@@ -271,7 +270,7 @@ impl Caller {
         requests.iter_mut().map(reason).map(|reason| Some(Outcome::Denied { reason: reason? })).collect()
     }
 
-    /// Refuses a client that no rule allows anything. `action` describes its request.
+    /// Rejects a client that no rule allows to do anything. `action` describes its request.
     pub(crate) fn may_anything(&self, action: &str) -> Result<(), Refusal> {
         match self.access.as_ref().is_none_or(|access| access.0.rules.read().allow_anything(self.names())) {
             true => Ok(()),
@@ -302,7 +301,7 @@ impl Caller {
         }
     }
 
-    /// Each prefix of a request passes this check, so it also limits their size.
+    /// Every prefix in a request goes through this check, so it also limits their size.
     pub(crate) fn may(&self, action: Action, target: &str) -> Result<(), Refusal> {
         check_size("a prefix", target, LockName::MAX_BYTES)?;
         self.check(action, target).map_err(Refusal::Denied)
@@ -322,7 +321,7 @@ impl Caller {
     }
 }
 
-/// Refuses a client's text before it is kept, logged or quoted.
+/// Rejects an oversized client string before it is stored, logged or quoted.
 pub(super) fn check_size(what: &str, text: &str, most_bytes: usize) -> Result<(), Refusal> {
     match text.len() <= most_bytes {
         true => Ok(()),

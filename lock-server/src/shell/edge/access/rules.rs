@@ -1,4 +1,4 @@
-//! The content of a file with access rules.
+//! The contents of an access rules file.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,7 +12,7 @@ use super::Action;
 use crate::shell::edge::owners::{is_uri, normalized};
 use crate::shell::program::PROGRAM;
 
-/// The client of a rule for all clients.
+/// The client name that makes a rule apply to all clients.
 const ALL: &str = "*";
 /// Identity of all certificates without a name.
 const NO_NAME: &str = "(no name)";
@@ -22,7 +22,7 @@ const NO_NAME: &str = "(no name)";
 pub(super) struct Rules {
     #[serde(default)]
     pub(super) rule: Vec<Rule>,
-    /// The quota of each identity that has one, and that of [`ALL`].
+    /// The quota of each identity that has one, plus the one for [`ALL`].
     #[serde(skip)]
     quotas: BTreeMap<String, RuleQuota>,
 }
@@ -79,8 +79,8 @@ impl Rules {
         self.rule.iter().all(|rule| rule.may.is_empty())
     }
 
-    /// A checksum that must stay the same in all versions. It ignores comments and layout. It covers the
-    /// order of the rules, which can decide an identity.
+    /// A checksum that must stay stable across versions. It ignores comments and layout, but covers the order of the
+    /// rules, which can determine an identity.
     pub(super) fn fingerprint(&self) -> u32 {
         self.rule.iter().fold(0, |sum, Rule { client, prefix, may, quota }| {
             let rights = may.iter().fold(0_u32, |bits, action| bits | (1 << *action as u32));
@@ -132,7 +132,7 @@ impl Rules {
     }
 }
 
-/// Replaces the end of a name that is too long for an identity by a checksum.
+/// Replaces the end of a name with a checksum if the name is too long for an identity.
 fn shortened(name: &str) -> Cow<'_, str> {
     if name.len() <= IDENTITY_MAX_BYTES {
         return name.into();
@@ -141,7 +141,7 @@ fn shortened(name: &str) -> Cow<'_, str> {
     (name[..name.floor_char_boundary(IDENTITY_MAX_BYTES - end.len())].to_owned() + &end).into()
 }
 
-/// Describes the first character that is unusual in a name from a certificate, which is a URI or a DNS name.
+/// Describes the first character that would be unusual in a certificate name, which is a URI or a DNS name.
 fn unusual_character(name: &str) -> Option<String> {
     if is_uri(name) {
         find_character(name, |c| !c.is_ascii_graphic() || c == '*')
@@ -159,7 +159,7 @@ impl Rule {
         names.iter().find(|name| **name == self.client || (name.eq_ignore_ascii_case(&self.client) && !is_uri(name)))
     }
 
-    /// Refuses a rule that can never apply.
+    /// Rejects a rule that can never apply.
     fn check(&self) -> Result<(), String> {
         let Rule { client, prefix, may, quota } = self;
         if client.is_empty() {
@@ -187,10 +187,10 @@ impl Rule {
         Ok(())
     }
 
-    /// Explains why the rule probably does not do what its author expects. Such a rule is valid:
-    /// names of locks and certificates can contain `*`.
+    /// Explains why the rule probably does not do what its author expects. Such a rule is still valid, because lock and
+    /// certificate names can contain `*`.
     fn warning(&self) -> Option<String> {
-        // The author may have meant a wildcard or a list. Only the client "*" as a whole is a wildcard.
+        // The author may have meant a wildcard or a list, but only a client of exactly "*" is a wildcard.
         if self.client != ALL
             && let Some(place) = unusual_character(&self.client)
         {

@@ -25,13 +25,13 @@ fn access(text: &str) -> (tempfile::TempDir, Result<Access, String>) {
     (dir, access)
 }
 
-/// A client with these names, which spaces separate.
+/// A client with these space-separated names.
 fn caller(names: &str, access: &Access) -> Caller {
     let names: Vec<_> = names.split_whitespace().map(str::to_owned).collect();
     Caller::new(Some(CertificateNames::new(&names)), Some(access.clone()), "prod")
 }
 
-/// The same at a member of the cluster `prod` that has no rules file.
+/// The same, on a member of the cluster `prod` that has no rules file.
 fn caller_without_file(names: &str) -> Caller {
     let names: Vec<_> = names.split_whitespace().map(str::to_owned).collect();
     Caller::new(Some(CertificateNames::new(&names)), None, "prod")

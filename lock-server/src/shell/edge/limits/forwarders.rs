@@ -1,7 +1,7 @@
-//! Keeps one identity from taking all connections that another member can forward.
+//! Keeps one identity from using up all the connections that another member can forward.
 //!
-//! A member that forwards sees no certificates, so the primary keeps the reserve for it. The primary assumes that this
-//! member has the same limit on open files. Members with the same IP address count as one.
+//! A forwarding member sees no certificates, so the primary enforces the reserve on its behalf, assuming that it has
+//! the same open-file limit. Members with the same IP address count as one.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,17 +10,18 @@ use std::sync::{Arc, OnceLock};
 use parking_lot::Mutex;
 use rsm_service::ConnectionCounters;
 
-/// The last of this many parts of a member's forwarded connections is a reserve. The alert fires before it is reached.
+/// One in this many of a member's forwarded connections is held in reserve. The alert fires before the reserve is
+/// reached.
 const RESERVE_PART: usize = 8;
 
 /// The members that forward connections to this one.
 #[derive(Debug)]
 pub(crate) struct Forwarders {
-    /// Most connections that one member forwards.
+    /// Maximum number of connections that one member forwards.
     most: usize,
-    /// Number of open connections from each host that has one.
+    /// Number of open connections from each host that has any.
     hosts: Mutex<BTreeMap<IpAddr, usize>>,
-    /// Counts the connections that this member forwards itself. It is empty until the member listens.
+    /// Counts the connections that this member forwards itself. Unset until the member is listening.
     pub(crate) own: OnceLock<Arc<ConnectionCounters>>,
 }
 
@@ -41,7 +42,7 @@ impl Forwarders {
         Forwarded(self, host)
     }
 
-    /// Name, use and limit, for the fullest of this member and those that forward to it.
+    /// The resource's name, usage and limit, for whichever is fullest among this member and those that forward to it.
     pub(crate) fn resource(&self) -> (&'static str, usize, usize) {
         let own = self.own.get().map_or(0, |counters| counters.forwarded());
         ("forwarded", self.hosts.lock().values().copied().fold(own, usize::max), self.most)

@@ -1,4 +1,4 @@
-//! Limits on what clients use of a member: seats, fair shares, and the report of their use and quotas.
+//! Limits on clients' use of a member: seats, fair shares, and reporting of usage and quotas.
 
 pub(crate) mod forwarders;
 pub(crate) mod seats;

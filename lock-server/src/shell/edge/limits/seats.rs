@@ -1,12 +1,11 @@
 //! The limit on connections with sessions.
 //!
-//! A connection takes a *seat* when it opens or attaches its first session, and keeps it until its
-//! end or until another member serves as primary. Only an open can be refused, so a client that has a
-//! session always gets back in. A new primary also keeps a seat free for each session that has not
-//! come back yet.
+//! A connection takes a *seat* when it opens or attaches its first session, and keeps it until it closes or another
+//! member becomes the active primary. Only an open can be rejected, so a client that has a session always gets back in.
+//! A new primary also keeps a seat free for each session that has not reconnected yet.
 //!
-//! The limit is not checked at the hello, because a member cannot yet tell new clients from operators and returning
-//! clients.
+//! The limit is not checked at the hello, because at that point a member cannot tell new clients from operators and
+//! reconnecting clients.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
@@ -16,37 +15,37 @@ use lock_protocol::Refusal;
 use lock_protocol::phrases::CONNECTIONS;
 use parking_lot::Mutex;
 
-/// Time for which a new primary keeps seats free for the sessions that existed before.
+/// How long a new primary keeps seats free for existing sessions.
 pub(crate) const RETURN_TIME: Duration = Duration::from_secs(5);
-/// Connections that a new primary takes over in a millisecond, with time left for other work.
+/// How many connections a new primary can take over per millisecond, with time left for other work.
 const CONNECTIONS_PER_MS: usize = 6;
-/// The same with TLS, whose handshake is most of the work.
+/// The same with TLS, where the handshake is most of the work.
 const TLS_CONNECTIONS_PER_MS: usize = 2;
 
-/// The seats of this member.
+/// This member's seats.
 #[derive(Debug)]
 pub(crate) struct Seats {
     most: usize,
     taken: AtomicUsize,
-    /// Keeps two network threads from taking the last seat.
+    /// Keeps two network threads from both taking the last seat.
     admitting: Mutex<()>,
     /// Number of sessions that the open connections have attached.
     attached: AtomicUsize,
 }
 
-/// The seat of one connection, which may not be taken yet.
+/// One connection's seat, which may not have been taken yet.
 #[derive(Debug)]
 pub(crate) struct Seat {
     seats: Arc<Seats>,
     is_taken: AtomicBool,
-    /// Number of opens that were not refused.
+    /// Number of opens that were not rejected.
     opens: AtomicUsize,
     attached: AtomicUsize,
 }
 
 impl Seats {
-    /// At most `wanted` seats, and at most seven eighths of the connections that the process can have.
-    /// The other connections are for clients that come back, for operators, and for refusals.
+    /// Allows at most `wanted` seats, and at most seven eighths of the connections that the process can have. The rest
+    /// are for reconnecting clients, operators and rejections.
     pub(crate) fn new(wanted: Option<usize>, connections: usize) -> Arc<Self> {
         let possible = connections - connections / 8;
         if let Some(wanted) = wanted.filter(|wanted| *wanted > possible) {
@@ -73,7 +72,7 @@ impl Seats {
         self.taken.load(Relaxed) >= self.most
     }
 
-    /// Name, use and limit.
+    /// The resource's name, usage and limit.
     pub(crate) fn resource(&self) -> (&'static str, usize, usize) {
         ("seats", self.taken.load(Relaxed), self.most)
     }
@@ -90,10 +89,10 @@ impl Seat {
         self.is_taken.load(Relaxed)
     }
 
-    /// Takes the seat for a new session. `earlier` is the number of sessions that may come back.
+    /// Takes the seat for a new session. `earlier` is the number of sessions that may reconnect.
     ///
     /// # Errors
-    /// All seats are taken, or are kept for sessions that have not come back yet.
+    /// Fails if all seats are taken, or are being kept for sessions that have not reconnected yet.
     pub(crate) fn take_for_open(&self, earlier: usize) -> Result<(), Refusal> {
         let Seats { most, taken, attached, admitting } = &*self.seats;
         let _alone = admitting.lock();
@@ -115,7 +114,8 @@ impl Seat {
         Ok(())
     }
 
-    /// An open was refused after [`Seat::take_for_open`]. A connection without a session gives its seat back.
+    /// Called when an open is rejected after [`Seat::take_for_open`]. A connection without a session gives its seat
+    /// back.
     pub(crate) fn refused(&self) {
         if self.opens.fetch_sub(1, Relaxed) == 1 && self.attached.load(Relaxed) == 0 {
             self.seats.taken.fetch_sub(self.is_taken.swap(false, Relaxed).into(), Relaxed);

@@ -1,8 +1,8 @@
-//! Finds the connections that clients keep only for a failover, so that a full member can close them.
+//! Finds the connections that clients keep only in case of a failover, so that a full member can close them.
 //!
-//! A connection is *spare* if it has no seat, no call under way, and had no call for [`IDLE_MIN`]. Closing one costs its
-//! client at most a handshake. The connections of a former primary become spare too, because they give back their seats
-//! when another member serves.
+//! A connection is spare if it has no seat, no call in flight, and has had no call for [`IDLE_MIN`]. Closing one costs
+//! its client at most a handshake. A former primary's connections become spare too, because they give back their seats
+//! when another member takes over.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,20 +14,21 @@ use tokio::time::Instant;
 
 use super::seats::Seat;
 
-/// A connection that is younger than this, or had a call in this time, is probably about to get the next one.
+/// A connection that is younger than this, or has had a call within this time, is probably about to get another.
 const IDLE_MIN: Duration = Duration::from_secs(1);
-/// Pause after a search that has found too few. On a full primary, each new connection would search all others.
+/// Pause after a search that found too few. Without it, every new connection to a full primary would search all the
+/// others.
 const SEARCH_PAUSE: Duration = Duration::from_millis(100);
 
-/// All client connections of this member.
+/// All of this member's client connections.
 #[derive(Default)]
 pub(crate) struct Spares(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// Later connections have greater keys.
+    /// Later connections have higher keys.
     connections: BTreeMap<u64, Entry>,
-    /// Number of connections that were told to close, and have not ended yet.
+    /// Number of connections that have been told to close, but have not closed yet.
     closing: usize,
     paused_until: Option<Instant>,
 }
@@ -38,17 +39,17 @@ struct Entry {
     close: AbortHandle,
 }
 
-/// Lists a connection until it is dropped.
+/// Keeps a connection listed until this is dropped.
 pub(crate) struct Listed<'a> {
     spares: &'a Spares,
     key: u64,
     calls: Arc<Calls>,
 }
 
-/// The number of a connection's calls that are under way, and when the last one has ended.
+/// The number of calls in flight on a connection, and when the last one completed.
 struct Calls(Mutex<(usize, Instant)>);
 
-/// Counts a call as under way until it is dropped.
+/// Counts a call as in flight until this is dropped.
 pub(crate) struct UnderWay(Arc<Calls>);
 
 impl Spares {
@@ -83,8 +84,8 @@ impl Spares {
         closed
     }
 
-    /// Takes back all seats whenever another member begins to serve as primary, until this member ends. A client that
-    /// attaches here again then counts as one that has come back.
+    /// Takes back all seats whenever another member becomes the active primary, until this member shuts down. A client
+    /// that attaches here again then counts as reconnecting.
     pub(crate) async fn follow_primary(self: Arc<Self>, handle: rsm::Handle) {
         let mut primary = handle.last_serving_primary();
         while primary.changed().await.is_ok() {

@@ -1,4 +1,4 @@
-//! Reports the use of the tables and queues, for operators and for the metrics.
+//! Reports table and queue usage, for operators and metrics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ pub(crate) struct StateUse {
 }
 
 impl StateUse {
-    /// Reads one page of identities, and the first one of the next page.
+    /// Reads one page of identities, plus the first identity of the next page.
     pub(crate) fn read(machine: &Machine, after: Option<String>) -> Self {
         let resources =
             machine.resources().map(|(name, used, limit)| ResourceUse { resource: name.into(), used, limit });
@@ -67,7 +67,7 @@ impl Resources {
         })
     }
 
-    /// Adds the quotas, and the use outside the state.
+    /// Adds the quotas, and the usage outside the replicated state.
     pub(crate) fn usage(&self, state: StateUse) -> Usage {
         let StateUse { mut resources, mut identities, after } = state;
         let notices = ("notice_queue", self.revoker.waiting().max(self.retryer.waiting()), EVENTS_MAX);
@@ -93,8 +93,8 @@ impl Resources {
 }
 
 impl Service {
-    /// Whether the identity uses more than three quarters of its lock entries. Its clients then give back
-    /// idle cached locks, as in a cluster that is near its limit.
+    /// Whether the identity is using more than three quarters of its lock entries. Its clients then give back idle
+    /// cached locks, as they do when the cluster is near its limit.
     pub(crate) async fn is_near_quota(&self) -> bool {
         let Some(most) = self.caller.quota().lock_entries else { return false };
         let identity = self.caller.identity();
@@ -104,8 +104,8 @@ impl Service {
         self.visitor.share.is_near_quota(self.edge.handle.visit(look)).await
     }
 
-    /// Returns the use of the member's resources, and one page of the identities behind `after`. A client that may not
-    /// list all locks sees only its own identity.
+    /// Returns the member's resource usage, and one page of the identities after `after`. A client that may not list
+    /// all locks sees only its own identity.
     pub(crate) async fn on_usage(&self, mut after: Option<String>) -> Result<Usage, Refusal> {
         self.caller.may_anything("read the usage")?;
         check_size("an identity", after.as_deref().unwrap_or_default(), IDENTITY_MAX_BYTES)?;
@@ -113,7 +113,7 @@ impl Service {
             return self.usage_page(after).await;
         }
 
-        // The identities are sorted, so the search ends with the first page that reaches the caller's own one.
+        // The identities are sorted, so the search ends at the first page that reaches the caller's own.
         let own = self.caller.identity();
         loop {
             let mut usage = self.usage_page(after).await?;

@@ -1,17 +1,17 @@
-//! Passes the ops of clients to the replica in rounds.
+//! Passes client ops to the replica in rounds.
 //!
-//! Each network thread has one task for this. It runs after the connections that had something to read,
-//! and submits the ops of all their calls together. So the replica's queue gets one request, and the thread
-//! is woken once for the answers. The task never waits for further calls, so a lone call is a round of its own.
+//! Each network thread has one task for this. It runs after the connections that had something to read, and submits the
+//! ops from all their calls together, so the replica's queue gets one request and the thread is woken once for the
+//! answers. The task never waits for more calls, so a lone call forms a round by itself.
 //!
 //! Rounds cost less CPU time than a future and a channel for each submission. Other ops, such as closing a session,
 //! take the same path, so that they cannot overtake a submission.
 //!
 //! # Invariants
 //!
-//! - The calls of one connection reach the replica in the order in which they have joined.
-//! - A call that has joined is submitted, even if it is cancelled or its client has gone (C2).
-//! - A call keeps its [`Room`] until its ops are answered. So the windows of `shares` limit the calls here.
+//! - A connection's calls reach the replica in the order in which they joined.
+//! - Once a call has joined, it is submitted even if it is cancelled or its client disconnects (C2).
+//! - A call keeps its [`Room`] until its ops are answered, so the windows in `shares` limit the calls here.
 //! - Each call gets the replies to its own commands, and a round does not wait for the replies of an earlier one.
 
 use std::collections::HashMap;
@@ -28,14 +28,14 @@ use tokio::time::Instant;
 
 use super::limits::shares::Room;
 
-/// Largest [weight](Room::weight) of a round with several calls, ops. All its calls wait for the last op, which
+/// Maximum [weight](Room::weight) of a round with several calls, in ops. All its calls wait for the last op, which
 /// takes about a millisecond.
 const ROUND_OPS: u32 = 256;
 
-/// The replies to some commands, in their order.
+/// The replies to a list of commands, in order.
 pub(super) type Replies = Vec<Result<Vec<u8>, Rejection>>;
 
-/// The rounds of all network threads. Their tasks end after this and the last connection are dropped.
+/// The rounds of all network threads. Their tasks exit once this and the last connection are dropped.
 #[derive(Default)]
 pub(crate) struct AllRounds(Mutex<HashMap<ThreadId, Rounds>>);
 
@@ -49,7 +49,7 @@ struct Call {
     then: Box<dyn FnOnce(Replies) + Send>,
 }
 
-/// The calls of a round, each with the number of its commands.
+/// The calls in a round, each with its number of commands.
 type Round = Vec<(usize, Call)>;
 
 impl AllRounds {
@@ -80,14 +80,14 @@ impl Rounds {
                         None => return,
                         call => call,
                     },
-                    // A request that has reached the replica's queue at its end gets no reply.
+                    // A request that reaches the replica's queue as the replica shuts down gets no reply.
                     () = &mut ended => {
                         submitted.clear();
                         continue;
                     }
                 };
 
-                // The calls that have arrived can need several rounds.
+                // The calls that have arrived may need several rounds.
                 while next.is_some() {
                     let (commands, round) = collect(&mut next, &mut calls);
                     submitted.push(submit(commands).map(|replies| answer(round, replies)));
@@ -99,16 +99,16 @@ impl Rounds {
 
     /// Adds a call to the next round. `then` gets its replies, and must not block.
     pub(super) fn join(&self, commands: Vec<Vec<u8>>, room: Room, then: impl FnOnce(Replies) + Send + 'static) {
-        // Such a call takes no room of its client, so it must not keep the member's room during a commit.
+        // Such a call takes none of its client's room, so it must not hold the member's room during a commit.
         if commands.is_empty() {
             return then(Vec::new());
         }
-        // An error means that the runtime ends.
+        // An error means that the runtime is shutting down.
         drop(self.0.send(Call { commands, room, then: Box::new(then) }));
     }
 }
 
-/// Takes the calls of a round, starting with `next`, and leaves the first call that does not fit there.
+/// Collects the calls for a round, starting with `next`, and leaves the first call that does not fit in `next`.
 fn collect(next: &mut Option<Call>, calls: &mut mpsc::UnboundedReceiver<Call>) -> (Vec<Vec<u8>>, Round) {
     let mut commands = Vec::new();
     let mut round = Round::new();
@@ -129,7 +129,7 @@ fn answer(round: Round, replies: Replies) {
     for (count, Call { room, then, .. }) in round {
         room.free(now);
         let own = replies.by_ref().take(count).collect();
-        // A panic is logged. Without this task, no call of the thread would get an answer again.
+        // A panic is only logged, because without this task no call on the thread would ever be answered again.
         drop(catch_unwind(AssertUnwindSafe(|| then(own))));
     }
 }

@@ -5,14 +5,14 @@ use tokio::sync::oneshot;
 use super::*;
 use crate::shell::edge::limits::shares::{ConnectionShare, Lane, Shares};
 
-/// The commands of a round, and the sender of its replies.
+/// A round's commands, and the sender for its replies.
 type Submitted = (Vec<Vec<u8>>, oneshot::Sender<Replies>);
 
 struct Scene {
     rounds: Rounds,
     share: ConnectionShare,
     submitted: mpsc::UnboundedReceiver<Submitted>,
-    /// The replica ends when this is dropped.
+    /// Dropping this shuts the replica down.
     replica: Option<oneshot::Sender<()>>,
 }
 

@@ -1,6 +1,6 @@
 //! `lock-server restore`: creates the first member of a new cluster from what remains of the old one.
 //!
-//! [`crate::core::restore`] has the rules, and makes the plan. `reading.rs` reads its sources, and `report.rs`
+//! [`crate::core::restore`] defines the rules and makes the plan. `reading.rs` reads its sources, and `report.rs`
 //! describes it.
 
 pub(super) mod reading;

@@ -1,4 +1,4 @@
-//! Reads the sources of a restore without changing them. Each is read into memory as a whole.
+//! Reads the sources of a restore without modifying them. Each is loaded into memory in full.
 
 use std::fs::File;
 use std::io::stdin;
@@ -12,10 +12,11 @@ use super::warn;
 use crate::core::restore::sources::Source;
 use crate::shell::{backup, replaced};
 
-/// Reads the backup `file` and the data directories that the operator has named. Then adds `timer_file`, the periodic
-/// backup from the member's setting `backup-file`.
+/// Reads the backup `file` and the data directories that the operator specified. Then adds `timer_file`, the periodic
+/// backup from the member's `backup-file` setting.
 ///
-/// Also returns whether the member's own data directory is one of the sources. The restore then replaces its store.
+/// Also returns whether the member's own data directory is one of the sources, in which case the restore replaces its
+/// store.
 pub(super) fn read_sources(
     file: Option<&Path>,
     dirs: &[PathBuf],
@@ -31,13 +32,14 @@ pub(super) fn read_sources(
 
     match own {
         Some(index) => {
-            // The own store is replaced only if a source has a state, and not by the state of another cluster. This
-            // check precedes `timer_file`, whose state would hide that the operator has chosen a host without one.
+            // Our own store is only replaced if a source has a state, and never with another cluster's state. This
+            // check comes before `timer_file` is added, whose state would hide that the operator chose a host without
+            // one.
             sources[index].check_replacement(&sources)?;
-            // On a new disk, the own directory is expected to have no state, so that needs no warning.
+            // On a new disk, our own directory is expected to have no state, so that needs no warning.
             sources[index].allow_new();
         }
-        // The own directory has a store that the operator has not named.
+        // Our own directory has a store that the operator did not specify.
         None if has_readable_store(&node.data_dir) => {
             return Err(format!(
                 "{0} is not empty: to use its data, add --old-data-dir {0}; otherwise move its files away",
@@ -64,22 +66,22 @@ fn has_readable_store(dir: &Path) -> bool {
 /// Adds the store of each directory. Returns the index in `sources` of the member's own store, if that is among them.
 fn add_directories(sources: &mut Vec<Source>, dirs: &[PathBuf], node: &NodeSettings) -> Result<Option<usize>, String> {
     let mut own = None;
-    // The sources whose cluster was replaced, each with its line for the operator.
+    // The sources whose cluster was replaced, each with its message for the operator.
     let mut outdated = Vec::new();
     for dir in dirs {
-        // In the durability mode `ring`, the log and the snapshot are in `memory_dir`, on tmpfs.
+        // In the `ring` durability mode, the log and the snapshot are in `memory_dir`, on tmpfs.
         let source = directory_source(dir, &node.memory_dir)?;
         let id = file_id(dir);
         let is_own = id.is_some() && id == file_id(&node.data_dir);
 
-        // An earlier restore can have moved the state into a subdirectory.
+        // An earlier restore may have moved the state into a subdirectory.
         let has_state = source.as_ref().is_some_and(Source::has_state);
         if is_own && !has_state {
             sources.extend(source_of_interrupted_restore(dir, dirs, &node.memory_dir)?);
         }
 
         let Some(source) = source else {
-            // On a new disk, the own directory is empty, and the other sources are all there is.
+            // On a new disk, our own directory is empty, and the other sources are all there is.
             let has_other_source = !sources.is_empty() || dirs.iter().any(|other| file_id(other) != id);
             if is_own && has_other_source {
                 continue;
@@ -89,7 +91,7 @@ fn add_directories(sources: &mut Vec<Source>, dirs: &[PathBuf], node: &NodeSetti
                 dir.display()
             ));
         };
-        // The operator can name the own directory twice. The first one counts.
+        // The operator may have specified our own directory twice. The first one counts.
         if is_own && own.is_none() {
             own = Some(sources.len());
         }
@@ -127,13 +129,13 @@ fn source_of_interrupted_restore(
     directory_source(&aside, memory_dir)
 }
 
-/// Adds the periodic backup. The operator has not named it, so a problem with it is only a warning.
+/// Adds the periodic backup. The operator did not specify it, so a problem with it is only a warning.
 fn add_timer_file(sources: &mut Vec<Source>, path: &Path) {
     let name = format!("the backup-file {}", path.display());
     match read(path).and_then(|bytes| backup_source(name.clone(), &bytes)) {
         Ok(backup) if backup.fits(sources) => sources.push(backup),
         Ok(backup) => {
-            // Its members may still serve.
+            // Its members may still be serving.
             sources.push(backup.only_members());
             warn(&format!(
                 "the state in {name} is left out, because it belongs to a different cluster than the other sources; \

@@ -1,4 +1,4 @@
-//! The messages of `lock-server restore`.
+//! The messages that `lock-server restore` prints.
 
 use std::path::PathBuf;
 use std::slice;
@@ -11,17 +11,17 @@ use crate::core::restore::other_clusters::Answer;
 use crate::core::restore::plan::{Plan, Refusal, Request, Warning};
 use crate::shell::program::show::{list_text, printable, time_text};
 
-/// Most reservations that the report lists, so that its next steps stay on the screen.
+/// Maximum number of reservations that the report lists, so that its next steps stay on the screen.
 const RESERVATIONS_SHOWN_MAX: usize = 20;
 
-/// A plan that was carried out.
+/// The report for a plan that has been carried out.
 pub(super) struct Report<'a> {
     pub(super) node: &'a NodeSettings,
     pub(super) request: &'a Request,
     pub(super) plan: &'a Plan,
     /// Id of the new cluster.
     pub(super) cluster: ClusterId,
-    /// The subdirectory with the earlier files of the data directory, if it had a store.
+    /// The subdirectory that holds the data directory's previous files, if it had a store.
     pub(super) aside: Option<PathBuf>,
 }
 
@@ -128,7 +128,7 @@ impl Report<'_> {
         text
     }
 
-    /// One line, without its prefix.
+    /// A one-line warning, without its prefix.
     pub(super) fn warning(&self, warning: &Warning) -> String {
         match warning {
             Warning::Source(line) => line.clone(),
@@ -169,7 +169,7 @@ impl Report<'_> {
         }
     }
 
-    /// The new store must not be a source of the next attempt, because it has the new tokens.
+    /// The new store must not be a source for the next attempt, because it has the new tokens.
     fn steps_to_repeat(&self) -> String {
         let mut text = format!(
             "if clients have used the new cluster, restore from its own directory; otherwise stop all members, and \
@@ -183,7 +183,7 @@ impl Report<'_> {
     }
 }
 
-/// One line with the cause and the remedy.
+/// A one-line message with the cause and the fix.
 pub(super) fn refusal(refusal: &Refusal) -> String {
     match refusal {
         Refusal::StillServes(Answer { cluster, address, .. }) => format!(

@@ -17,24 +17,24 @@ const TIMEOUT_US: u64 = 30_000_000;
 pub(super) struct ModelRetention {
     pub(super) until_us: u64,
     pub(super) recovery: Option<ModelRecovery>,
-    /// Whether its places in queues and its shared locks were removed.
+    /// Whether its places in queues and its shared locks have been removed.
     pub(super) is_swept: bool,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct ModelRecovery {
-    /// The sessions that were tried in this round.
+    /// The sessions that have been tried in this round.
     tried: BTreeSet<u64>,
-    /// The session that has to recover, the op of the assignment, and its end, µs.
+    /// The session assigned to the recovery, the op that assigned it, and the assignment's deadline in µs.
     turn: Option<(u64, u64, u64)>,
-    /// Start of the next round, µs.
+    /// Start of the next round, in µs.
     again_us: Option<u64>,
     declined: bool,
 }
 
 impl Model {
-    /// Ends a session, and decides which locks it retains. Returns locks that are free at once,
-    /// because an operator had taken them, although others are retained.
+    /// Ends a session, and decides which locks it retains. Returns the locks that are freed immediately while others
+    /// are retained, because an operator had forcibly released them.
     pub(super) fn die(&mut self, id: u64, end: Option<SessionEnd>) -> Vec<ModelEntry> {
         let op_us = self.now_us;
         let exclusive = self.held.iter().filter(|held| held.session == id && held.mode == Mode::Exclusive);
@@ -100,7 +100,7 @@ impl Model {
         Reply::Recovery(RecoveryAnswer::Accepted)
     }
 
-    /// Whether dead sessions of the group wait, and it has no live session.
+    /// Whether the group has dead sessions waiting for recovery, but no live session.
     pub(super) fn is_awaited(&self, name: &GroupName) -> bool {
         let is_of = |session: &&ModelSession| session.group.as_ref().is_some_and(|group| group.name == *name);
         let waits = |session: &ModelSession| {

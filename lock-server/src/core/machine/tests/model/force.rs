@@ -1,4 +1,4 @@
-//! The model of locks that are taken by force.
+//! The model of forced releases.
 
 use lock_protocol::{ForceRelease, ForcedGrant, LockName, SessionId};
 

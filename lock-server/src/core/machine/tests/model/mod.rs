@@ -1,5 +1,4 @@
-//! Compares the machine with a simple model over long random runs. The model uses lists that it
-//! searches from the front.
+//! Compares the machine with a simple model over long random runs. The model just uses lists and linear search.
 
 mod deaths;
 mod force;
@@ -70,7 +69,7 @@ fn random_bytes_are_answered_and_malformed_ones_do_not_change_the_state() {
         let before = (round % 100 == 0).then(|| (run.primary.snapshot(), run.primary.applied, run.primary.hash));
         let reply = Reply::decode(&run.primary.apply(number, &bytes)).expect("a reply");
         if let Some((snapshot, applied, hash)) = before.filter(|_| reply == Reply::Malformed) {
-            // Each op changes these two.
+            // Every op changes these two.
             run.primary.applied = applied;
             run.primary.hash = hash;
             assert!(run.primary.snapshot() == snapshot, "{bytes:?} has changed the state");

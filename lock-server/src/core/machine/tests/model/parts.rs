@@ -1,4 +1,4 @@
-//! Compares snapshots in parts with whole snapshots, and executes entries twice, over random ops.
+//! Uses random ops to compare snapshots in parts with whole snapshots, and to execute entries twice.
 
 use rsm::{SnapshotPart, StateMachine};
 use test_size::short_or_long;
@@ -6,7 +6,7 @@ use test_size::short_or_long;
 use super::{LIMITS, Machine, Op, Reply, Run};
 
 const SNAPSHOTS_PER_RUN: u64 = 25;
-/// Much larger than any record of these runs.
+/// Much larger than any record in these runs.
 const RECORD_MAX_BYTES: usize = 4 << 10;
 
 #[test]
@@ -45,8 +45,8 @@ fn a_snapshot_in_parts_shows_the_state_at_its_beginning_whatever_is_executed_bet
     assert!(overtaken > short_or_long(200, 1_000), "the state changed between only {overtaken} parts");
 }
 
-/// An entry has an effect only if it is newer than the state. So a replica can replay its log from
-/// any entry before its snapshot, even from the middle of a batch, and several times.
+/// An entry only has an effect if it is newer than the state, so a replica can replay its log from any entry before its
+/// snapshot, even from the middle of a batch, and more than once.
 #[test]
 fn entries_executed_again_change_nothing_and_are_answered_as_replayed() {
     for seed in 0..short_or_long(8, 40) {

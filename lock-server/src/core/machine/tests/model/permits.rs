@@ -12,7 +12,7 @@ use super::reference::{Model, ModelEntry, cap_us, limit, no_entries_left};
 use super::run::Run;
 use crate::core::machine::{Op, Reply};
 
-/// Number of entries that a permit or a mark counts as.
+/// Cost of a permit or a mark, in entries.
 pub(super) const ENTRIES: usize = 4;
 
 #[derive(Clone, Debug)]
@@ -24,7 +24,7 @@ pub(super) struct ModelPermit {
     size: PermitSize,
     /// Set while the permit counts against the limit.
     slot: Option<u32>,
-    /// If it was taken by force: the time until which it counts.
+    /// If it was forcibly released, the time until which it still counts.
     pub(super) forced_until_us: Option<u64>,
 }
 
@@ -176,7 +176,7 @@ impl Model {
     }
 }
 
-/// What a watcher knows of the permits: the slot of each, by name and token.
+/// What a watcher knows about the permits: the slot of each, by name and token.
 pub(super) type PermitView = BTreeMap<(LockName, u64), Option<u32>>;
 
 impl Run {
@@ -184,7 +184,7 @@ impl Run {
         LockName::new(self.random.below(2).to_string()).expect("a name")
     }
 
-    /// An acquire, a release of an own permit, or a release of a number near the current one.
+    /// An acquire, a release of one of the session's own permits, or a release of a number near the current one.
     pub(super) fn any_permit_command(&mut self, session: u64, number: u64) -> Command {
         let own: Vec<_> = self.model.permits.iter().filter(|permit| permit.session == session).cloned().collect();
         match own.get(self.random.below(4) as usize) {
@@ -204,7 +204,7 @@ impl Run {
         }
     }
 
-    /// A forced release of a permit, or a change of a mark.
+    /// A forced release of a permit, or a change to a mark.
     pub(super) fn any_permit_op(&mut self) -> Option<Op> {
         let at = self.random.below(4) as usize;
         Some(match self.random.below(4) {
@@ -278,7 +278,7 @@ impl Run {
         self.check_waits();
     }
 
-    /// The pages of waits together have each holder and waiter of each contended resource once.
+    /// Checks that the pages of waits together list every holder and waiter of every contended resource exactly once.
     fn check_waits(&self) {
         let mut listed = Vec::new();
         let mut after = None;

@@ -6,7 +6,7 @@ use super::LIMITS;
 use super::reference::{Model, ModelEntry, PLACE, limit, no_entries_left};
 
 impl Model {
-    /// Grants after a change of one lock: first its queue, then all lock sets.
+    /// Makes the grants that follow a change to one lock: first its queue, then all lock sets.
     pub(super) fn pass_on(&mut self, name: &LockName) {
         self.pass_on_singles(name);
         while let Some(set) = self.next_set() {

@@ -13,7 +13,7 @@ use super::permits::{self, ModelPermit};
 use super::values::value_entries;
 use crate::core::machine::{Op, Reply, Revoke};
 
-/// Number of entries that a place in a queue counts as. A grant counts as one.
+/// Cost of a place in a queue, in entries. A grant costs one.
 pub(super) const PLACE: usize = 4;
 
 #[derive(Clone)]
@@ -38,7 +38,7 @@ pub(super) enum ModelDone {
     Cancelled,
 }
 
-/// A grant, or a place in a queue. A place has token 0.
+/// A grant, or a place in a queue, which has token 0.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct ModelEntry {
     pub(super) name: LockName,
@@ -50,7 +50,7 @@ pub(super) struct ModelEntry {
     pub(super) set: Option<u64>,
 }
 
-/// An unconfirmed grant that was ended by force.
+/// A forcibly released grant that has not been confirmed.
 #[derive(Clone, Debug)]
 pub(super) struct ModelForced {
     pub(super) grant: ModelEntry,
@@ -66,14 +66,14 @@ pub(super) struct Model {
     pub(super) held: Vec<ModelEntry>,
     pub(super) queue: Vec<ModelEntry>,
     pub(super) forced: Vec<ModelForced>,
-    /// Grants of the current op.
+    /// Grants made by the current op.
     pub(super) granted: Vec<ModelEntry>,
-    /// Values by session, lock and token, with their numbers. Also those of grants that have ended.
+    /// Values and their numbers, by session, lock and token. Includes those of grants that have ended.
     pub(super) values: BTreeMap<(u64, LockName, u64), (u64, LockValue)>,
     pub(super) permits: Vec<ModelPermit>,
     /// Notices about permits that the current op has caused.
     pub(super) permit_notices: Vec<(SessionId, Notice)>,
-    /// Marks with the numbers of their attempts.
+    /// Marks, each with its attempt number.
     pub(super) marks: BTreeMap<LockName, (Mark, u64)>,
 }
 
@@ -419,7 +419,7 @@ impl Model {
         Outcome::Upgraded { token: FencingToken(self.op) }
     }
 
-    /// Whether this many more entries are within the limit of all sessions.
+    /// Whether this many more entries fit within the limit across all sessions.
     pub(super) fn has_room_for(&self, entries: usize) -> bool {
         let outcomes = self
             .sessions

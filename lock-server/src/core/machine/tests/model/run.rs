@@ -32,9 +32,9 @@ pub(super) struct Run {
     view: BTreeMap<LockName, WatchedLock>,
     /// Whether leases and ticks are long, so that recoveries time out.
     is_slow: bool,
-    /// Whether sessions publish values. Then snapshots have format 7.
+    /// Whether sessions publish values, which makes snapshots use format 7.
     has_values: bool,
-    /// Whether sessions use permits and marks. Then snapshots have format 8.
+    /// Whether sessions use permits and marks, which makes snapshots use format 8.
     has_permits: bool,
     pub(super) permit_view: PermitView,
     /// An injected bug, which changes each op for the machines but not for the model.
@@ -77,7 +77,7 @@ impl Run {
     }
 
     pub(super) fn any_op(&mut self) -> Op {
-        // Sometimes ends a session from which an operator has just taken a lock.
+        // Sometimes end a session whose lock an operator has just forcibly released.
         if matches!(self.last, Op::ForceRelease(_))
             && let Some(forced) = self.model.forced.last().map(|forced| forced.grant.session)
             && self.random.one_in(2)
@@ -158,7 +158,7 @@ impl Run {
         Op::OpenWith(OpenWith { open, options: SessionOptions { lock_delay_ms, recovery } })
     }
 
-    /// A report on a recovery under way, sometimes with a wrong token.
+    /// A report on a recovery in progress, sometimes with a wrong token.
     fn any_report(&mut self) -> Op {
         let retained = self.model.retained();
         let of = &retained[self.random.below(retained.len() as u64) as usize];
@@ -229,7 +229,7 @@ impl Run {
         op
     }
 
-    /// A cancel of an acquire that waits or was granted, or of a number near the current one.
+    /// A cancel for an acquire that is waiting or was granted, or for a number near the current one.
     fn any_cancel(&mut self, session: u64, number: u64) -> Command {
         let entries: Vec<&ModelEntry> =
             self.model.queue.iter().chain(&self.model.held).filter(|entry| entry.session == session).collect();
@@ -343,7 +343,7 @@ impl Run {
         }
     }
 
-    /// All locks, without their times.
+    /// All locks, without their timestamps.
     fn watched(&self) -> Vec<WatchedLock> {
         let (mut locks, _) = self.primary.watched_page("", None, 1000);
         for lock in &mut locks {
@@ -391,10 +391,9 @@ impl Run {
                 Effect::Granted { session, name, acquire, token, others_waiting } => {
                     let held = self.model.held.iter().find(|held| held.session == session.0 && held.name == name);
                     let held = held.expect("granted, so held");
-                    // `others_waiting` may be outdated at the end of the op. An op that acquires a
-                    // lock set first releases locks of its session, and then the set can wait for
-                    // them. An op that cleans up behind several dead sessions can remove a waiter
-                    // after the grant.
+                    // `others_waiting` may be out of date by the end of the op. An op that acquires a lock set first
+                    // releases its session's locks, and the set may then wait for them. An op that cleans up after
+                    // several dead sessions can remove a waiter after the grant.
                     let waits = self.model.waits_in_the_way(&name, held.mode);
                     let is_last_word = match &self.last {
                         Op::Request { request, .. } => !matches!(request.command, Command::AcquireAll { .. }),
@@ -442,7 +441,7 @@ impl Run {
         self.asked = asked;
     }
 
-    /// All outstanding revokes, read page by page, in the order of the model.
+    /// All outstanding revokes, read page by page and sorted as in the model.
     fn all_revokes(&self) -> Vec<Revoke> {
         let mut all = Vec::new();
         let mut after = None;
@@ -471,7 +470,7 @@ impl Run {
     }
 }
 
-/// Holders and waiters, without their times.
+/// Holders and waiters, without their timestamps.
 fn people(entries: &[LockEntry]) -> Vec<LockEntry> {
     let mut entries = entries.to_vec();
     for entry in &mut entries {

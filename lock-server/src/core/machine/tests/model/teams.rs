@@ -1,5 +1,5 @@
-//! The random ops of the model, with owners, quotas and evictions. The model does not know these, so the test
-//! checks their invariants.
+//! The model's random ops, extended with owners, quotas and evictions. The model does not cover these, so the test
+//! checks their invariants instead.
 
 use lock_protocol::{BeginRun, EndRun, Nesting, OpenWith, RunOutcome, SessionOptions};
 
@@ -7,7 +7,7 @@ use super::*;
 
 const QUOTAS: [u64; 3] = [4, 14, 1];
 
-/// Replaces an op by one of revision 6.
+/// Replaces an op with its revision 6 counterpart.
 fn for_teams(op: Op, machine: &Machine, random: &mut Random) -> Op {
     let [sessions, entries, marks] = QUOTAS;
     let owner = ["a", "b"][random.below(2) as usize].to_owned();
@@ -71,6 +71,6 @@ fn l37_no_owner_exceeds_a_quota_and_a_member_that_restarts_counts_the_same() {
             assert!(!part.is_last || std::mem::take(&mut parts) == whole, "seed {seed}, op {number}");
         }
     }
-    // Recoverers may exceed the quota of sessions.
+    // Recoverers may exceed the session quota.
     assert!(most[0] >= QUOTAS[0] && most[1..] == QUOTAS[1..], "{most:?}");
 }

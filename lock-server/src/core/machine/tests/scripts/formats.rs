@@ -1,4 +1,4 @@
-//! The formats of snapshots.
+//! Snapshot formats.
 
 use lock_protocol::{Command, LockSet, LockValue, OpenWith, Publish, Published, SessionOptions};
 use rsm::StateMachine;
@@ -6,15 +6,13 @@ use rsm::StateMachine;
 use super::{ClientIdentity, FencingToken, Mode, Op, Open, Outcome, S, Script, SessionId, X, name, token};
 use crate::core::machine::{Machine, Reply};
 
-/// A snapshot in format 3, in hexadecimal. It contains holders and waiters of both modes, a dead
-/// session that is not swept, a lock that is blocked after a forced release, and remembered
-/// outcomes.
+/// A format 3 snapshot, in hexadecimal. It contains holders and waiters in both modes, a dead session that has not been
+/// swept, a lock that is blocked after a forced release, and remembered outcomes.
 const V3: &str = include_str!("snapshot-v3.hex");
 /// Its last op, and its running hash.
 const V3_OP: u64 = 53;
 const V3_HASH: u64 = 0xb31f8f6bca90867a;
-/// A snapshot in format 6. It also contains session options and a dead session that waits for its
-/// recovery.
+/// A format 6 snapshot. It also contains session options and a dead session awaiting recovery.
 const V6: &str = include_str!("snapshot-v6.hex");
 const V6_OP: u64 = 1219;
 const V6_HASH: u64 = 0x68c0_8713_c03a_ee82;

@@ -1,4 +1,4 @@
-//! What the history records, and with which times.
+//! What the history records, and with which timestamps.
 
 use lock_protocol::history::{HistoryQuery, Order, Record, Selection};
 use lock_protocol::{
@@ -13,7 +13,7 @@ const A: SessionId = SessionId(1);
 const B: SessionId = SessionId(2);
 const C: SessionId = SessionId(3);
 
-/// A member with three sessions and a threshold of a second. Its clock begins at 0.
+/// A member with three sessions and a one-second threshold. Its clock starts at 0.
 struct Member {
     script: Script,
     sampler: Sampler,

@@ -1,4 +1,4 @@
-//! The op with which a view begins.
+//! The first op of a view.
 
 use super::*;
 use crate::machine::level;

@@ -1,4 +1,4 @@
-//! Exclusive locks that stay held for a lock delay after the death of their holder.
+//! Exclusive locks that stay held for a lock delay after their holder dies.
 
 use std::assert_matches;
 

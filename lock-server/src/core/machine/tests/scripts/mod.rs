@@ -1,4 +1,4 @@
-//! Scripts of single situations.
+//! Scripted tests of individual scenarios.
 
 mod formats;
 mod history;

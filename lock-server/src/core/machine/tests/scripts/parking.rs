@@ -137,7 +137,7 @@ fn l40_no_client_and_no_restart_moves_the_deadline_and_it_comes_without_sessions
     for session in [sender, guesser, parking] {
         script.apply(&Op::Close { session });
     }
-    // The deadline has one tick cap of 1 s in addition.
+    // The deadline includes an extra tick cap of 1 s.
     for left_ms in (0..=10).rev().map(|seconds| seconds * 1000) {
         script.restart_from_snapshot();
         assert_eq!(script.machine.parked("", None).entries[0].left_ms, left_ms);

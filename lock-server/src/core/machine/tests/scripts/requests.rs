@@ -213,7 +213,7 @@ fn at_the_limit_of_all_sessions_a_session_can_still_release_locks() {
     assert_eq!(script.number(session, 64, release), Outcome::Released { requeued: None });
 }
 
-/// The limit on entries is based on their size.
+/// The entry limit is based on the size of an entry.
 #[test]
 fn no_entry_in_a_snapshot_is_larger_than_the_limit_assumes() {
     let mut script = Script::new();

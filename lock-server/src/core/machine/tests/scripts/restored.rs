@@ -1,4 +1,4 @@
-//! A cluster that is restored from a backup.
+//! Clusters restored from a backup.
 
 use std::assert_matches;
 use std::time::Duration;
@@ -8,11 +8,11 @@ use rsm::StateMachine;
 
 use super::*;
 
-/// Greater than all ops of the old cluster.
+/// Higher than all of the old cluster's ops.
 const FIRST: u64 = 1 << 50;
 
 impl Script {
-    /// Replaces the cluster by a new one with its state.
+    /// Replaces the cluster with a new one restored from its state.
     fn restore(&mut self, longest_lease: Duration) {
         let backup = self.machine.snapshot();
         self.machine = Machine::restored(&backup, FIRST, longest_lease).expect("its own state");

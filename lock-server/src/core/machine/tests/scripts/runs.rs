@@ -1,4 +1,4 @@
-//! The outcomes of runs, and the budget of marks.
+//! Run outcomes, and the mark budget.
 
 use std::assert_matches;
 use std::time::Duration;

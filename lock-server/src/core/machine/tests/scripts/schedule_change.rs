@@ -7,7 +7,7 @@ use crate::core::machine::JobFault;
 
 const HOUR_MS: u64 = 3_600_000;
 
-/// Start and end of the period, time of the call, and whether the call names a schedule.
+/// Start and end of the period, time of the call, and whether the call specifies a schedule.
 type Call = (u64, u64, u64, bool);
 
 impl Script {

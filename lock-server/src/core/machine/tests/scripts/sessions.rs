@@ -1,4 +1,4 @@
-//! Leases, service time and the end of sessions.
+//! Leases, service time, and how sessions end.
 
 use lock_protocol::Outcome;
 
@@ -10,7 +10,7 @@ fn a_long_pause_between_two_ticks_shortens_a_lease_by_at_most_the_cap() {
     let mut script = Script::new();
     let session = script.open(1, 10_000);
     assert_eq!(script.tick(500, &[session]), []);
-    // The primary was paused for 8 s. This tick has a keep-alive that was sent in the pause.
+    // The primary was paused for 8 s. This tick carries a keep-alive that was sent during the pause.
     assert_eq!(script.tick(8_000, &[session]), []);
     for _ in 0..19 {
         assert_eq!(script.tick(500, &[]), []);

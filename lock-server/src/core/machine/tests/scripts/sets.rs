@@ -134,8 +134,8 @@ fn a_set_releases_those_of_its_locks_that_the_session_still_holds() {
     assert_eq!(script.release(session, "a", held, None), Outcome::NotHeld);
 }
 
-/// The lock set of a dead session leaves the queue of `b` when `a` is released. That must not grant
-/// `b` to a waiter that is about to leave.
+/// A dead session's lock set leaves the queue for `b` when `a` is released. That must not grant `b` to a waiter that is
+/// about to leave.
 #[test]
 fn a_session_that_asks_for_a_set_is_not_granted_a_part_of_it_for_an_earlier_request() {
     let mut script = Script::new();
@@ -223,8 +223,7 @@ fn a_holder_that_asks_for_another_lock_of_a_waiting_set_waits_until_one_of_both_
     assert_eq!((script.holders("a"), script.holders("b")), (vec![waiter], vec![waiter]));
 }
 
-/// Makes this many lock sets that wait for one lock, which is held, and share another one, which is
-/// open to all of them.
+/// Creates this many lock sets, which all wait for one held lock and share another that is available to all of them.
 fn many_sets(script: &mut Script, count: u64) -> (FencingToken, Vec<SessionId>) {
     let [holder, reader, _] = three(script);
     let held = token(&script.acquire(holder, "item", X));

@@ -1,4 +1,4 @@
-//! Statistics of the executed ops.
+//! Statistics about executed ops.
 
 use std::assert_matches;
 

@@ -41,7 +41,7 @@ impl Script {
         }
     }
 
-    /// Number of ticks of 400 ms until the condition holds.
+    /// Number of 400 ms ticks until the condition holds.
     fn slow_ticks_until(&mut self, renewed: &[SessionId], is_done: impl Fn(&Machine) -> bool) -> usize {
         let keep_alives: Vec<_> = renewed.iter().map(|&session| (session, RequestNumber(1))).collect();
         let tick = Op::Tick { elapsed_us: 400_000, keep_alives };

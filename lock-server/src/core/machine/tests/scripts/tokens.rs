@@ -1,4 +1,4 @@
-//! Raises of the tokens.
+//! Token raises.
 
 use super::*;
 

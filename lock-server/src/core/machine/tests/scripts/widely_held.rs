@@ -1,4 +1,4 @@
-//! Locks with very many holders or waiters: each op looks at few of them.
+//! Locks with very many holders or waiters, of which each op examines only a few.
 
 use lock_protocol::{Command, LockSet, Request, RequestNumber};
 
@@ -6,7 +6,7 @@ use super::{Effect, Op, S, Script, SessionId, X, granted, name, token};
 use crate::core::machine::effects::PENDING_MAX;
 use crate::core::machine::steps::steps_of;
 
-/// Makes this many shared holders of the lock "config", and a session without a lock.
+/// Creates this many shared holders of the lock "config", and one session without a lock.
 fn readers(count: u64) -> (Script, SessionId) {
     let mut script = Script::new();
     for nonce in 0..count {
@@ -60,8 +60,8 @@ fn effects_that_are_not_taken_are_limited_except_grants_and_their_loss_is_report
     assert_eq!(script.machine.take_effects(), []);
 }
 
-/// Makes this many lock sets that wait for "item", which is held, and share "config", which is open
-/// to all of them. Returns a session that neither holds nor waits for a lock.
+/// Creates this many lock sets, which all wait for the held lock "item" and share "config", which is available to all
+/// of them. Returns a session that neither holds nor waits for a lock.
 fn sets(script: &mut Script, count: u64, lease_ms: u64) -> SessionId {
     let [holder, other] = [1, 2].map(|nonce| script.open(nonce, 3_600_000));
     script.acquire(holder, "item", X);
@@ -73,7 +73,7 @@ fn sets(script: &mut Script, count: u64, lease_ms: u64) -> SessionId {
     other
 }
 
-/// The steps of an acquire and a release.
+/// The number of steps that an acquire and a release take.
 fn steps_of_use(script: &mut Script, session: SessionId) -> u64 {
     steps_of(|| {
         let held = token(&script.acquire(session, "config", S));

@@ -1,13 +1,12 @@
-//! Each identity gets a fair share of the network threads, the queries and the queue of ops.
+//! Gives each identity a fair share of the network threads, the queries and the op queue.
 //!
-//! A call takes room in a window of its connection, then of its identity, then of the member, and
-//! keeps the room until its ops are answered. Each window serves its calls in order. So a connection
-//! has at most one window of ops ahead of the other connections, and an identity has at most one
-//! ahead of the other identities. Each [`Lane`] has its own windows. Renewals need no room, because
-//! they are part of the ticks.
+//! A call takes room in its connection's window, then its identity's, then the member's, and keeps it until its ops are
+//! answered. Each window serves its calls in order, so a connection can get at most one window of ops ahead of other
+//! connections, and likewise for an identity. Each [`Lane`] has its own windows. Renewals need no room, because they
+//! are part of the ticks.
 //!
-//! The window of an identity is large while it works alone, and small while others work, too.
-//! Without TLS there are no identities, and each connection has a large share of its own.
+//! An identity's window is large while it is the only one working, and small while others are working too. Without TLS
+//! there are no identities, and each connection has a large share of its own.
 //!
 //! A greedy client's calls are delayed rather than rejected, because its retries would cost more than the wait.
 
@@ -24,49 +23,51 @@ use wire::ReadShare;
 
 use crate::shell::edge::QUERIES_MAX;
 
-/// A larger op counts as several, so that the windows also limit memory.
+/// An op larger than this counts as several, so that the windows also limit memory.
 const OP_BYTES: usize = 64;
-/// Window of a connection, ops.
+/// A connection's window, in ops.
 const CONNECTION_OPS: u32 = 8 << 10;
-/// Window of an identity that works alone, ops. They fill all entries that can be uncommitted.
+/// The window of an identity that is working alone, in ops. It is enough to fill all the entries that can be
+/// uncommitted.
 const IDENTITY_OPS: u32 = 16 << 10;
-/// Window of an identity while others work, ops. Executing them takes about a millisecond.
+/// An identity's window while others are working, in ops. Executing them takes about a millisecond.
 const SHARED_OPS: u32 = 256;
-/// That window grows by [`SHARED_OPS`] for each such time that a commit takes. With slow disks, ops
-/// wait for the flush and hardly for each other.
+/// That window grows by [`SHARED_OPS`] for each multiple of this time that a commit takes. With slow disks, ops mostly
+/// wait for the flush rather than for each other.
 const SHARED_STEP_US: u64 = 10_000;
-/// With at most this number of ops under way, the time of a call is that of a commit.
+/// With at most this many ops in flight, a call's latency is that of a commit.
 const CALM_OPS: usize = 32;
-/// A call that is answered faster under load was refused, and says nothing about commits.
+/// Under load, a call that is answered faster than this was rejected, and says nothing about commits.
 const COMMIT_MIN: Duration = Duration::from_micros(200);
-/// An identity counts as working for this time after an op.
+/// How long after an op an identity still counts as working.
 const WORKING_TIME: Duration = Duration::from_secs(5);
-/// Windows of the member by lane, ops.
+/// The member's window for each lane, in ops.
 const MEMBER_OPS: [u32; 3] = [40 << 10, 16 << 10, 4 << 10];
 const _: () = assert!(((MEMBER_OPS[0] + MEMBER_OPS[1] + MEMBER_OPS[2]) as usize) < rsm::limits::WAITING_MAX_COMMANDS);
-/// Least room of a call in the member's window, ops. The replica's queue also limits the calls.
+/// Minimum room that a call takes in the member's window, in ops, because the replica's queue also limits the number of
+/// calls.
 const CALL_OPS: u32 = 8;
-/// Most ops of a connection in one lane that wait for room. Further calls are refused as busy.
+/// Maximum number of a connection's ops that can wait for room in one lane. Further calls are rejected as busy.
 const BACKLOG_OPS: u32 = 32 << 10;
-/// Weight of a query, ops.
+/// Weight of a query, in ops.
 const QUERY_OPS: u32 = 128;
-/// Bytes that an identity reads in a turn of the network thread while no other one is connected.
+/// Bytes that an identity may read per turn of the network thread while no other identity is connected.
 const ALONE_TURN_BYTES: usize = 32 << 10;
 /// The same while another identity is connected.
 const SHARED_TURN_BYTES: usize = 1 << 10;
-/// The last of this many parts of the member's connections is a reserve.
+/// One in this many of the member's connections is held in reserve.
 const RESERVE_PART: usize = 16;
-/// An identity with this number of connections gets none of the reserve.
+/// An identity with this many connections gets none of the reserve.
 const FEW_CONNECTIONS: usize = 8;
 
-/// For their room, calls wait only for calls of the same lane.
+/// Calls only compete for room with calls in the same lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lane {
-    /// Calls that can take something.
+    /// Calls that can acquire something.
     Acquire,
     /// Calls that only free something.
     Release,
-    /// Queries, and the interventions of operators.
+    /// Queries and operator interventions.
     Operator,
 }
 
@@ -80,7 +81,7 @@ pub(crate) struct Shares {
     connections: AtomicUsize,
     connections_max: usize,
     windows: [Window; 3],
-    /// The identity of the latest op, and the different one before it, each with the time of its op.
+    /// The identity of the latest op and the last different identity before it, each with the time of its op.
     latest: Mutex<[Option<(Identity, Instant)>; 2]>,
     /// See [`SHARED_STEP_US`].
     shared_ops: AtomicU32,
@@ -93,7 +94,7 @@ struct Share {
     windows: [Window; 3],
     queries: Window,
     reads: Arc<ReadShare>,
-    /// See [`ConnectionShare::is_near_quota`]. It has the time of the last look.
+    /// See [`ConnectionShare::is_near_quota`]. Includes the time of the last check.
     near_quota: Mutex<(Option<Instant>, bool)>,
 }
 
@@ -136,8 +137,8 @@ impl Shares {
         })
     }
 
-    /// Keeps the last connections for identities that have few, such as operators. `is_path_full` says that the member
-    /// that forwards this connection has only its last ones.
+    /// Reserves the last connections for identities that have few, such as operators. `is_path_full` says that the
+    /// member forwarding this connection is down to its last ones.
     pub(crate) fn admit(&self, identity: &str, is_path_full: bool) -> Result<(), String> {
         let own = self.identities.lock().get(identity).map_or(0, |(_, connections)| *connections);
         let unreserved = self.connections_max - self.connections_max / RESERVE_PART;
@@ -150,7 +151,7 @@ impl Shares {
         }
     }
 
-    /// Adds a connection until the result is dropped.
+    /// Registers a connection until the result is dropped.
     pub(crate) fn join(self: &Arc<Self>, identity: Option<Arc<str>>) -> ConnectionShare {
         self.connections.fetch_add(1, Relaxed);
         let share = match identity {
@@ -169,8 +170,8 @@ impl Shares {
         ConnectionShare { all: Arc::clone(self), share, windows: [CONNECTION_OPS; 3].map(Window::new), backlogs }
     }
 
-    /// Under load, the time of a call can only shrink the shared window. Otherwise a long queue would
-    /// allow a still longer one.
+    /// Under load, a call's latency can only shrink the shared window. Otherwise a long queue would allow an even
+    /// longer one.
     fn note_commit(&self, time: Duration, is_calm: bool) {
         let more = time.as_micros() * u128::from(SHARED_OPS) / u128::from(SHARED_STEP_US);
         let ops = SHARED_OPS + more.min(IDENTITY_OPS.into()) as u32;
@@ -181,7 +182,7 @@ impl Shares {
         }
     }
 
-    /// Name, use and limit of the connections and of the member's windows.
+    /// Name, usage and limit for the connections and the member's windows.
     pub(crate) fn resources(&self) -> impl Iterator<Item = (&'static str, usize, usize)> {
         let lanes = ["acquire_queue", "release_queue", "operator_queue"].into_iter().zip(&self.windows);
         lanes.map(|(name, window)| (name, window.used(), window.size as usize)).chain([(
@@ -192,7 +193,7 @@ impl Shares {
     }
 }
 
-/// Call it after each change. A turn changes only when the second identity comes or goes.
+/// Call this after every change. The bytes per turn only change when the second identity comes or goes.
 fn set_turns(identities: &BTreeMap<Arc<str>, (Arc<Share>, usize)>) {
     let bytes = if identities.len() == 1 { ALONE_TURN_BYTES } else { SHARED_TURN_BYTES };
     identities.values().take(2).for_each(|(share, _)| share.reads.set(bytes));
@@ -234,7 +235,7 @@ impl ConnectionShare {
     /// Waits for room for these commands.
     ///
     /// # Errors
-    /// Too many ops of this connection wait already.
+    /// Fails if too many of this connection's ops are already waiting.
     pub(crate) async fn room(&self, lane: Lane, commands: &[Vec<u8>]) -> Result<Room, Refusal> {
         let ops = weight(commands);
         let lane = lane as usize;
@@ -248,7 +249,7 @@ impl ConnectionShare {
         Ok(Room::new(&self.all, ops, permits, Instant::now()))
     }
 
-    /// Whether the identity is near its quota. All its connections together look at most once a second.
+    /// Whether the identity is near its quota. This is checked at most once a second across all its connections.
     pub(crate) async fn is_near_quota(&self, look: impl Future<Output = Option<bool>>) -> bool {
         let near_quota = &self.share.near_quota;
         let now = Instant::now();
@@ -260,12 +261,12 @@ impl ConnectionShare {
         near_quota.lock().1
     }
 
-    /// Waits until the identity may have another query under way.
+    /// Waits until the identity may have another query in flight.
     pub(crate) async fn query_turn(&self) -> OwnedSemaphorePermit {
         self.share.queries.take(QUERY_OPS, self.allowed_ops(Instant::now())).await
     }
 
-    /// Notes that the identity works, and returns the current size of its window.
+    /// Records that the identity is working, and returns the current size of its window.
     fn allowed_ops(&self, now: Instant) -> u32 {
         let Some(own) = &self.share.identity else { return IDENTITY_OPS };
         let [latest, other] = &mut *self.all.latest.lock();
@@ -280,7 +281,7 @@ impl ConnectionShare {
     }
 }
 
-/// The size of these commands in a window, ops.
+/// The size of these commands in a window, in ops.
 fn weight(commands: &[Vec<u8>]) -> u32 {
     commands.iter().map(|command| command.len().div_ceil(OP_BYTES)).sum::<usize>().min(BACKLOG_OPS as usize) as u32
 }
@@ -307,7 +308,7 @@ impl Window {
         self.size as usize - self.free.available_permits()
     }
 
-    /// Counts as if the window had at most `allowed` ops. A larger call takes the whole window.
+    /// Counts as if the window held at most `allowed` ops. A larger call takes the whole window.
     fn permits(&self, ops: u32, allowed: u32) -> u32 {
         (ops * self.size / allowed.min(self.size)).min(self.size)
     }
@@ -317,7 +318,7 @@ impl Window {
     }
 
     async fn take(&self, ops: u32, allowed: u32) -> OwnedSemaphorePermit {
-        // The waiting form may yield although there is room, and a cancel could then drop the call.
+        // The async version may yield even when there is room, and a cancel could then drop the call.
         if let Some(permit) = self.take_now(ops, allowed) {
             return permit;
         }

@@ -1,4 +1,4 @@
-//! The model's answers to holders and operators. docs/reference/reservations.md has the rules.
+//! The model's answers to holders and operators. The rules are in docs/reference/reservations.md.
 
 use lock_protocol::reservation::{ReservationAnswer, ReservationCall, Reserved, Take, TakeOver, Term};
 use lock_protocol::{LockName, Refusal, Resource, SessionId};
@@ -25,7 +25,7 @@ impl Model {
         }
     }
 
-    /// Ends a reservation for an operator (L42). Returns the time for which its guarantees delay that, in ms.
+    /// Ends a reservation on behalf of an operator (L42). Returns how long its guarantees delay that, in ms.
     pub(super) fn force(&mut self, id: SessionId, skips_wait: bool) -> Option<u64> {
         let now_us = self.now_us;
         let record = self.record_mut(id);
@@ -86,7 +86,7 @@ impl Model {
         is_free || self.granted_session(take, resource).is_some()
     }
 
-    /// The session of the take, if it holds what the take asks for.
+    /// The take's session, if it holds what the take asks for.
     fn granted_session(&self, take: &Take, resource: &Resource) -> Option<SessionId> {
         let entry = self.entry(take.session?, resource)?;
         if entry.is_held && entry.permit == take.permit { Some(entry.user) } else { None }
@@ -140,7 +140,7 @@ impl Model {
         ReservationAnswer::Reserved(Box::new(Reserved { is_new: true, replaced, ..self.finish_take(take, id) }))
     }
 
-    /// A reserved lock takes 8 lock entries and a permit 11, less those that the identity has for it already (L37).
+    /// A reserved lock costs 8 lock entries and a permit 11, minus those that the identity already has for it (L37).
     fn added_lock_entries(&self, take: &Take, holder: Holder, resource: &Resource) -> u64 {
         if self.reservation_of_lock(resource).is_some_and(|old| old.holder.identity == holder.identity) {
             0
@@ -163,7 +163,7 @@ impl Model {
     }
 
     fn make_caller_wait(&mut self, take: &Take, wanted: &[Resource]) -> ReservationAnswer {
-        // A take-over names one lock. An earlier take-over stays the rival for as long as it waits.
+        // A take-over specifies a single lock. An earlier take-over remains the rival for as long as it waits.
         let is_rival = take.take_over != TakeOver::Never && take.session.is_some();
         if is_rival
             && let Some(old) = self.reservation_of_lock(&wanted[0])
@@ -193,7 +193,7 @@ impl Model {
         Reserved { reservation: self.describe(id), is_new: false, promise_ms, replaced: None }
     }
 
-    /// A call never shortens a term (L41).
+    /// A call never shortens a reservation (L41).
     fn lengthen(&mut self, id: SessionId, term_us: u64) {
         let now_us = self.now_us;
         let record = self.record_mut(id);
@@ -209,7 +209,7 @@ impl Model {
         }
     }
 
-    /// Returns the length of the guarantee in ms, or `None` if the reservation can make none.
+    /// Returns the length of the guarantee in ms, or `None` if the reservation cannot give one.
     fn guarantee(&mut self, id: SessionId, guarantee_us: u64) -> Option<u64> {
         let record = self.record(id).expect("a live reservation");
         if self.borrower_of(record).is_some() || self.is_ending(record) {
@@ -234,10 +234,10 @@ impl Model {
         Ok(ReservationAnswer::Found(vec![freed]))
     }
 
-    /// Whether the session's take asks for this reservation, and so must not make it again after it is freed (L41).
+    /// Whether the session's take is asking for this reservation, and so must not recreate it after it is freed (L41).
     fn is_repetition(&self, session: &Session, record: &Record) -> bool {
         let Some(Role::Taker(answered)) = session.role else { return false };
-        // A take behind a forced reservation asks for a new one.
+        // A take queued behind a forced reservation is asking for a new one.
         if session.holder != record.holder || record.is_forced {
             return false;
         }
@@ -250,12 +250,12 @@ impl Model {
         ReservationAnswer::Found(records.map(|record| self.describe(record.id)).collect())
     }
 
-    /// A holder can have forced permits beside its newest one.
+    /// A holder can have forced permits in addition to its newest one.
     fn newest_of(&self, holder: Holder, resource: &Resource) -> Option<&Record> {
         self.reservations.iter().rfind(|record| record.holder == holder && record.resource == *resource)
     }
 
-    /// Gives a session the role, unless it has one. Returns the role that it has afterwards.
+    /// Gives a session the role, unless it already has one. Returns its resulting role.
     fn assign_role(&mut self, session: SessionId, role: Role) -> Result<Role, Refusal> {
         if self.session(session).is_none() {
             return Err(Refusal::SessionGone);
@@ -271,7 +271,8 @@ impl Model {
     }
 }
 
-/// A term or guarantee lasts 0.02 % longer for a fast clock. The next tick can also count time from before the call.
+/// A duration or guarantee lasts 0.02% longer to allow for a fast clock. The next tick can also count time from before
+/// the call.
 fn margin_us(length_us: u64, tick_cap_us: u64) -> u64 {
     length_us / 5000 + tick_cap_us
 }

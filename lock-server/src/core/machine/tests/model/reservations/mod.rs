@@ -1,12 +1,12 @@
 //! Compares the machine with a simple model of reservations (L41 to L43) over random ops.
 //!
-//! `state.rs` models sessions, queues and time, and `calls.rs` the calls of holders and operators. `run.rs` draws the
-//! ops, and compares the reply and the state after each of them.
+//! `state.rs` models sessions, queues and time, and `calls.rs` models the calls of holders and operators. `run.rs`
+//! generates the ops, and compares the reply and the state after each one.
 //!
 //! # Limits
 //!
-//! The model has no restore from a backup (L44), limits of the cluster, shared locks, lock sets, lock delays or
-//! notices. An operator ends only reservations, and no session or grant of a client.
+//! The model does not cover restores from a backup (L44), cluster limits, shared locks, lock sets, lock delays or
+//! notices. Its operator only ends reservations, never a client's session or grant.
 
 mod calls;
 mod run;
@@ -23,7 +23,7 @@ use run::Run;
 const ROUNDS_PER_RUN: u64 = 30;
 const STEPS_PER_ROUND: u64 = 40;
 
-/// The answers and events that the runs must reach, so that a change of the draws cannot hide a rule.
+/// The answers and events that the runs must reach, so that a change to the generator cannot leave a rule untested.
 const CASES: &[&str] = &[
     "take: new lock",
     "take: new permit",

@@ -1,4 +1,4 @@
-//! Draws random ops, executes each on the machine and on the model, and compares the two.
+//! Generates random ops, executes each on the machine and on the model, and compares the two.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -15,7 +15,7 @@ use super::case_of;
 use super::state::{Entry, Holder, LEASE_US, Model, Session};
 use crate::core::machine::{Machine, Op, Reply};
 
-/// Each name is that of a lock and of a semaphore.
+/// Each name is used for both a lock and a semaphore.
 const NAMES: [&str; 2] = ["a", "b"];
 /// Two holders share an identity, and two share a label.
 const HOLDERS: [Holder; 3] = [
@@ -31,7 +31,7 @@ pub(super) struct Run {
     random: Random,
     machine: Machine,
     model: Model,
-    /// The latest op, for the message of a failure.
+    /// The latest op, for failure messages.
     last_op: String,
     /// See [`super::CASES`].
     pub(super) reached: BTreeSet<String>,
@@ -85,7 +85,7 @@ impl Run {
         self.compare("snapshot in parts", joined, whole);
     }
 
-    /// Continues with a machine that has only the snapshot of this one.
+    /// Continues with a new machine restored from this one's snapshot.
     pub(super) fn restart(&mut self) {
         let mut restored = Machine::default();
         restored.restore(&self.machine.snapshot()).expect("own snapshot");
@@ -125,7 +125,7 @@ impl Run {
             7..12 => ReservationCall::Extend { id, term: self.any_term() },
             12..16 => ReservationCall::Free { id },
             16..18 => ReservationCall::Find { name: self.any_name(), holder: holder.label.into() },
-            // The id of a reservation must not pass for a session.
+            // A reservation's id must not be accepted as a session.
             18 => self.any_take(holder, Some(id)),
             _ => ReservationCall::Borrow { session: id, holder: holder.label.into() },
         };
@@ -134,7 +134,7 @@ impl Run {
 
     fn call(&mut self, call: ReservationCall, holder: Holder) {
         call.check().expect("only valid calls enter the log");
-        // A quota near the present use shows an error of one entry.
+        // A quota close to the current usage exposes off-by-one errors in the entry count.
         let near_use = (self.model.lock_entries_of(holder.identity) + self.random.below(14)).saturating_sub(1);
         let quota = self.pick(&[None, None, None, Some(near_use)]);
         let op = Op::Reservation { call: call.clone(), owner: holder.identity.into(), quota };
@@ -216,9 +216,9 @@ impl Run {
     }
 
     fn tick(&mut self) {
-        // 200 µs is the margin for a fast clock in a term of 1 s, so some ticks end exactly at a deadline.
+        // 200 µs is the fast-clock margin for a 1 s reservation, so some ticks end exactly at a deadline.
         let elapsed_us = self.pick(&[200, 100_000, 100_000, 300_000, 2_000_000]);
-        // The sessions with odd ids stand for clients that crash.
+        // Sessions with odd ids represent clients that crash.
         let ids = self.model.sessions.iter().map(|session| session.id);
         let renewed: Vec<_> = ids.filter(|id| id.0 & 1 == 0).collect();
         let keep_alives = renewed.iter().map(|id| (*id, RequestNumber(1))).collect();
@@ -257,7 +257,7 @@ impl Run {
         ReservationCall::Take(Box::new(take))
     }
 
-    /// Most terms are short enough to end during the run. The others exceed the longest guarantee.
+    /// Most durations are short enough to expire during the run. The others exceed the longest guarantee.
     fn any_term(&mut self) -> Term {
         if self.random.one_in(10) {
             self.pick(&[Term::Ms(7_200_000), Term::Forever])
@@ -279,10 +279,10 @@ impl Run {
         LockName::new(self.pick(&NAMES)).expect("a name")
     }
 
-    /// Mostly the id of a live reservation, and never that of a live session.
+    /// Usually the id of a live reservation, and never that of a live session.
     fn any_reservation_id(&mut self) -> SessionId {
         let mut ids: Vec<_> = self.model.reservations.iter().map(|record| record.id).collect();
-        // Op 1 has opened the idle session.
+        // Op 1 opened the idle session.
         let earlier = SessionId(2 + self.random.below(self.model.op));
         ids.push(if self.model.session(earlier).is_none() { earlier } else { SessionId(0) });
         self.pick(&ids)
@@ -301,7 +301,7 @@ impl Run {
         self.apply(&Op::OpenAs { open, owner: identity.into(), quota: None });
     }
 
-    /// A request has the number of its op.
+    /// Each request uses its op number as its request number.
     fn request(&mut self, session: SessionId, command: Command) -> Reply {
         let number = RequestNumber(self.model.op + 1);
         self.apply(&Op::Request { session, floor: number, request: Request { number, command } })

@@ -1,11 +1,11 @@
-//! The state of the model, and the rules for queues and time. It has lists without indexes, and derives each count.
+//! The model's state, and its rules for queues and time. It uses lists without indexes, and derives every count.
 
 use lock_protocol::reservation::Reservation;
 use lock_protocol::{FencingToken, PermitSize, Resource, SessionId};
 
-/// Lease of each client's session.
+/// Lease of every client session.
 pub(super) const LEASE_US: u64 = 1_000_000;
-/// End of a term without an end.
+/// The expiry time of a reservation that never expires.
 pub(super) const NEVER: u64 = u64::MAX;
 
 #[derive(Default)]
@@ -13,7 +13,7 @@ pub(super) struct Model {
     /// Number of the current op. New ids and tokens are equal to it.
     pub(super) op: u64,
     pub(super) now_us: u64,
-    /// The live sessions of clients.
+    /// The live client sessions.
     pub(super) sessions: Vec<Session>,
     /// The live reservations, oldest first.
     pub(super) reservations: Vec<Record>,
@@ -32,7 +32,7 @@ pub(super) struct Holder {
 pub(super) struct Session {
     pub(super) id: SessionId,
     pub(super) holder: Holder,
-    /// `None` until a call names the session.
+    /// `None` until a call refers to the session.
     pub(super) role: Option<Role>,
     lease_left_us: u64,
 }
@@ -40,9 +40,9 @@ pub(super) struct Session {
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Role {
     Borrower,
-    /// The session of a take, with the reservation of its latest successful answer.
+    /// A take's session, with the reservation from its latest successful answer.
     Taker(Option<SessionId>),
-    /// The session of a take whose holder has freed the reservation.
+    /// A take's session, after its holder has freed the reservation.
     Obsolete,
 }
 
@@ -54,14 +54,14 @@ pub(super) struct Record {
     pub(super) holder: Holder,
     pub(super) note: String,
     pub(super) since_us: u64,
-    /// End of the term, including the margin.
+    /// When the reservation expires, including the margin.
     pub(super) until_us: u64,
-    /// Time for fast clocks and for one tick. Listings leave it out.
+    /// Allowance for fast clocks and for one tick. Listings leave it out.
     pub(super) margin_us: u64,
-    /// Most time that one tick takes from the term and the guarantee.
+    /// Maximum time that one tick consumes from the duration and the guarantee.
     pub(super) tick_cap_us: u64,
     pub(super) guaranteed_until_us: Option<u64>,
-    /// The session of the take-over that waits for this reservation.
+    /// The session whose take-over is waiting for this reservation.
     pub(super) rival: Option<SessionId>,
     pub(super) is_forced: bool,
 }
@@ -79,7 +79,8 @@ pub(super) struct Entry {
     pub(super) slot: Option<u32>,
 }
 
-/// Most time that one tick takes from a lease or term: two ticks of a twentieth, each from 50 ms to 1 s (L4).
+/// Maximum time that one tick consumes from a lease or reservation: two tick intervals, each a twentieth of it and
+/// between 50 ms and 1 s (L4).
 pub(super) fn tick_cap_us(term_us: u64) -> u64 {
     2 * (term_us / 20).clamp(50_000, 1_000_000)
 }
@@ -96,7 +97,7 @@ impl Record {
     }
 }
 
-/// Changes.
+/// Mutations.
 impl Model {
     pub(super) fn open(&mut self, holder: Holder) {
         let lease_left_us = LEASE_US + tick_cap_us(LEASE_US);
@@ -191,7 +192,7 @@ impl Model {
         entry.token = token;
     }
 
-    /// A semaphore grants only its first waiter (L33). A dead one stays in the way until a sweep.
+    /// A semaphore only grants its first waiter (L33). A dead one blocks the queue until a sweep.
     fn grant_permits(&mut self, semaphore: &Resource) {
         while let Some(first) = self.waiters(semaphore).first().copied().cloned() {
             if !self.is_live(first.user) || !self.fits(semaphore, first.permit.expect("a permit")) {
@@ -221,7 +222,7 @@ impl Model {
     }
 }
 
-/// Searches.
+/// Lookups.
 impl Model {
     pub(super) fn session(&self, id: SessionId) -> Option<&Session> {
         self.sessions.iter().find(|session| session.id == id)
@@ -288,14 +289,16 @@ impl Model {
         borrower.map(|session| session.id)
     }
 
-    /// Whether a forced end or a take-over waits for the reservation. It then gets no new guarantee or borrower.
+    /// Whether a forced end or a take-over is waiting for the reservation, which then gets no new guarantees or
+    /// borrowers.
     pub(super) fn is_ending(&self, record: &Record) -> bool {
         let waiters = self.waiters(&record.resource);
         let rival_waits = waiters.iter().any(|entry| Some(entry.user) == record.rival && self.is_live(entry.user));
         record.is_forced || rival_waits
     }
 
-    /// The lock entries that count for a quota: 7 for a reservation, 1 for a held lock, and 4 for a wait or a permit.
+    /// The lock entries that count against a quota: 7 for a reservation, 1 for a held lock, and 4 for a wait or a
+    /// permit.
     pub(super) fn lock_entries_of(&self, identity: &str) -> u64 {
         let reservations = self.reservations.iter().filter(|record| record.holder.identity == identity).count();
         let mut count = 7 * reservations as u64;
