@@ -70,9 +70,10 @@ impl Client {
                 self.op += 1;
                 let floor = RequestNumber(self.op);
                 let request = Request { number: floor, command };
-                let op = match claims {
-                    true => Op::Claim { session, floor, request, digest: 1, quota: None },
-                    false => Op::Transfer { session, floor, request, digest: 1, within_ms: 1000, quota: None },
+                let op = if claims {
+                    Op::Claim { session, floor, request, digest: 1, quota: None }
+                } else {
+                    Op::Transfer { session, floor, request, digest: 1, within_ms: 1000, quota: None }
                 };
                 self.machine.apply(self.op, &op.encode());
             }
@@ -83,13 +84,17 @@ impl Client {
     /// Returns the memory used by the first waiter for a held lock, in bytes.
     fn place_bytes(&mut self) -> usize {
         let acquire = |client: &mut Client, at| client.ask(Command::Acquire { name: name(at), mode: Mode::Exclusive });
-        (0..LOCKS / 10).for_each(|at| drop(acquire(self, at)));
+        for at in 0..LOCKS / 10 {
+            acquire(self, at);
+        }
         self.op += 1;
         let open = Open { nonce: self.op.into(), lease_ms: 60_000, identity: ClientIdentity::default() };
         self.machine.apply(self.op, &Op::Open(open).encode());
         self.session = SessionId(self.op);
         let before = IN_USE_BYTES.load(Ordering::Relaxed);
-        (0..LOCKS / 10).for_each(|at| assert_eq!(acquire(self, at), Outcome::Queued));
+        for at in 0..LOCKS / 10 {
+            assert_eq!(acquire(self, at), Outcome::Queued);
+        }
         let waiting = IN_USE_BYTES.load(Ordering::Relaxed) - before;
         waiting / (LOCKS / 10) as usize
     }

@@ -84,10 +84,14 @@ pub fn flush() {
 fn flush_all(streams: &[&Stream]) {
     let wait = |total| {
         let deadline = Instant::now() + FLUSH_TIMEOUT;
-        streams.iter().for_each(|stream| stream.wait_until_written(deadline, total));
+        for stream in streams {
+            stream.wait_until_written(deadline, total);
+        }
     };
     wait(FLUSH_TIMEOUT);
-    streams.iter().for_each(|stream| stream.queue.lock().shorten(LAST_LINES_MAX_BYTES));
+    for stream in streams {
+        stream.queue.lock().shorten(LAST_LINES_MAX_BYTES);
+    }
     wait(2 * FLUSH_TIMEOUT);
 }
 
@@ -259,7 +263,9 @@ mod tests {
         let (reader, writer) = io::pipe().expect("a pipe");
         rustix::io::ioctl_fionbio(&writer, !is_blocking).expect("set");
         let stream = Stream::start("test", writer);
-        (1..=LINES).for_each(|number| stream.push(format!("{number:099}\n").into()));
+        for number in 1..=LINES {
+            stream.push(format!("{number:099}\n").into());
+        }
         (stream, reader)
     }
 

@@ -277,7 +277,9 @@ mod tests {
 
     fn backup(state: &[u8]) -> Vec<u8> {
         let mut writer = BackupWriter::begin(Vec::new(), header(state), &[]).expect("in memory");
-        state.chunks(3).for_each(|part| writer.part(part).expect("in memory"));
+        for part in state.chunks(3) {
+            writer.part(part).expect("in memory");
+        }
         writer.finish().expect("whole")
     }
 

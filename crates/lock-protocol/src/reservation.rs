@@ -260,8 +260,8 @@ pub fn check_holder(holder: &str) -> Result<(), String> {
 }
 
 fn check_size(what: &str, text: &str, most_bytes: usize) -> Result<(), String> {
-    match text.len() <= most_bytes {
-        true => Ok(()),
-        false => Err(format!("{what} must be at most {most_bytes} bytes long, not {}", text.len())),
+    if text.len() > most_bytes {
+        return Err(format!("{what} must be at most {most_bytes} bytes long, not {}", text.len()));
     }
+    Ok(())
 }

@@ -31,10 +31,10 @@ impl LockValue {
     /// Fails if the string is too long.
     pub fn new(text: impl AsRef<str>) -> Result<Self, ValueError> {
         let text = text.as_ref();
-        match text.len() <= Self::MAX_BYTES {
-            true => Ok(LockValue(text.into())),
-            false => Err(ValueError { bytes: text.len() }),
+        if text.len() > Self::MAX_BYTES {
+            return Err(ValueError { bytes: text.len() });
         }
+        Ok(LockValue(text.into()))
     }
 
     /// Returns the value as a string slice.

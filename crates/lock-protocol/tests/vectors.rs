@@ -548,7 +548,9 @@ fn the_published_vectors_have_the_bytes_of_the_messages() {
 
 fn check(file: &str, parts: &[fn(&mut Vectors)]) {
     let mut vectors = Vectors(HEADER.to_owned());
-    parts.iter().for_each(|add| add(&mut vectors));
+    for add in parts {
+        add(&mut vectors);
+    }
     if env::var_os("PLUMERIA_WRITE_VECTORS").is_some() {
         fs::write(file, &vectors.0).expect("the vectors are written");
     }

@@ -394,10 +394,7 @@ impl AsyncWrite for Connection {
             Stream::Tls(stream) => Pin::new(stream).poll_flush(cx),
         };
         // With TLS, a write may only reach a buffer, in which case it is the flush that waits for the peer.
-        match flushed.is_pending() {
-            true => limited(stall_limit, flushed, cx),
-            false => flushed,
-        }
+        if flushed.is_pending() { limited(stall_limit, flushed, cx) } else { flushed }
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

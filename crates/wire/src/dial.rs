@@ -287,9 +287,10 @@ fn hello_error(error: HelloError, role: Role, has_tls: bool) -> DialError {
             Some(reason) => DialError::Tls(reason),
             None if is_client => {
                 // If the TLS handshake completed, the balancer evidently had room.
-                let causes = match has_tls {
-                    true => format!("the member may be stopping; {PASS_THROUGH}"),
-                    false => format!("the member may be stopping, or {NO_ROOM}"),
+                let causes = if has_tls {
+                    format!("the member may be stopping; {PASS_THROUGH}")
+                } else {
+                    format!("the member may be stopping, or {NO_ROOM}")
                 };
                 HelloError::Io(io::Error::new(io.kind(), causes)).into()
             }

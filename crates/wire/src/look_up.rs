@@ -319,7 +319,9 @@ pub(crate) mod tests {
         let server = NameServer::start();
         let LookUps { names, .. } = &server.look_ups;
         let find = |number: usize| server.look_ups.look_up(&mut lock(names), &number.to_string()).map(drop);
-        (0..NAMES_MAX).for_each(|number| find(number).expect("there is room"));
+        for number in 0..NAMES_MAX {
+            find(number).expect("there is room");
+        }
         assert!(find(NAMES_MAX).is_err(), "all of them are being looked up");
         server.answers(Ok(AT));
         while find(NAMES_MAX).is_err() {

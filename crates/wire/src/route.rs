@@ -280,7 +280,9 @@ mod tests {
         let lease = Duration::from_secs(15);
         for (servers, silences) in [3, 5, 7].into_iter().flat_map(|servers| (0..100).map(move |it| (servers, it))) {
             let mut route = route(&[1, 2, 3, 4, 5, 6, 7][..servers]);
-            (0..silences).for_each(|_| route.on_silence());
+            for _ in 0..silences {
+                route.on_silence();
+            }
             let spent: Duration = (0..servers / 2).map(|_| (route.dial_timeout(lease), route.on_silence()).0).sum();
             assert!(spent <= lease / 2, "{spent:?} for {servers} servers after {silences} timeouts");
         }

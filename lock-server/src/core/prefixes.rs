@@ -82,7 +82,9 @@ mod tests {
             name in "[abé]{1,8}",
         ) {
             let mut set = Prefixes::default();
-            prefixes.iter().for_each(|prefix| set.insert(prefix, prefix.as_str()));
+            for prefix in &prefixes {
+                set.insert(prefix, prefix.as_str());
+            }
             let mut found = Vec::new();
             set.for_each_matching(&name, |prefix| found.push(*prefix));
             prop_assert_eq!(set.covers(&name), !found.is_empty());

@@ -22,11 +22,12 @@ pub(crate) async fn warn_if_moved(handle: Handle, configured: Endpoint, listen: 
 
 fn remedy(member: MemberId, known: &str, configured: &Endpoint, listen: &Endpoint) -> String {
     let correct = format!("put {member}={known} in the member list");
-    match listen.to_string() == known {
-        true => correct,
-        false => format!(
+    if listen.to_string() == known {
+        correct
+    } else {
+        format!(
             "if this member has not moved, {correct}; if it has, run 'lockctl members replace {member} {configured}' \
              and restart it with an empty data directory"
-        ),
+        )
     }
 }

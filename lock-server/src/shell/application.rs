@@ -163,10 +163,12 @@ impl LockApplication {
     /// Passes finished holds, waits and runs to the history, and checks for an outage. `is_following` says whether this
     /// member is keeping up with a primary, and `is_in_contact` is [`rsm::Handle::is_in_contact`].
     pub(crate) fn sample_history(&mut self, is_following: bool, is_in_contact: bool) {
-        let role = match is_following {
-            _ if self.outlets.pulse.borrow().serving.is_some() => ObservedRole::Primary,
-            true => ObservedRole::Backup,
-            false => ObservedRole::Behind,
+        let role = if self.outlets.pulse.borrow().serving.is_some() {
+            ObservedRole::Primary
+        } else if is_following {
+            ObservedRole::Backup
+        } else {
+            ObservedRole::Behind
         };
         if let Some(recording) = &mut self.recording {
             recording.sample(&mut self.machine, role);
@@ -211,8 +213,11 @@ impl StateMachine for LockApplication {
     fn apply(&mut self, op: u64, command: &[u8]) -> Vec<u8> {
         static MALFORMED: LazyLock<Vec<u8>> = LazyLock::new(|| Reply::Malformed.encode());
         let reply = self.machine.apply(op, command);
-        for (name, fault) in self.machine.take_job_faults().into_iter().filter(|_| !self.is_replaying) {
-            self.outlets.counters.job_fault(&name, fault);
+        let faults = self.machine.take_job_faults();
+        if !self.is_replaying {
+            for (name, fault) in faults {
+                self.outlets.counters.job_fault(&name, fault);
+            }
         }
         if reply == *MALFORMED {
             self.unknown_op.get_or_insert(op);

@@ -100,7 +100,9 @@ impl Mailbox {
 
 impl Drop for Mailbox {
     fn drop(&mut self) {
-        self.letters.get_mut().drain(..).for_each(|letter| (letter.ended)(false));
+        for letter in self.letters.get_mut().drain(..) {
+            (letter.ended)(false);
+        }
     }
 }
 

@@ -79,7 +79,10 @@ async fn ask(address: Endpoint, tls: Option<&Tls>) -> Option<Answer> {
 
 /// The status at the address of an active member's primary, which may be missing from the configuration.
 async fn primary_of(member: &MemberStatus, tls: Option<&Tls>) -> Option<MemberStatus> {
-    let view = member.view.as_ref().filter(|_| member.serving)?;
+    if !member.serving {
+        return None;
+    }
+    let view = member.view.as_ref()?;
     if view.primary == member.id {
         return Some(member.clone());
     }

@@ -130,7 +130,9 @@ fn a_killed_member_is_reported_as_unreachable_until_it_returns() {
         cluster.spawn(killed);
         wait_for(port, "plumeria_members{standing=\"in_sync\"}", |count| count == 3.0).await;
 
-        (1..=3).filter(|id| *id != primary).for_each(|id| cluster.kill(id));
+        for id in (1..=3).filter(|id| *id != primary) {
+            cluster.kill(id);
+        }
         wait_for(port, "plumeria_serving", |serving| serving == 0.0).await;
     });
 }

@@ -22,7 +22,9 @@ async fn with_break_points() -> (Cluster, Vec<String>) {
     for (extra, control) in cluster.extra.iter_mut().zip(&controls) {
         *extra = vec!["--test-control".into(), control.clone()];
     }
-    (1..=3).for_each(|id| cluster.spawn(id));
+    for id in 1..=3 {
+        cluster.spawn(id);
+    }
     cluster.primary().await;
     (cluster, controls)
 }

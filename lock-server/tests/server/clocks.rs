@@ -108,7 +108,9 @@ fn tokens_follow_a_step_of_the_majority_of_the_clocks_but_not_of_one() {
         assert!(token(&client.acquire("a").await).0 < now_us() + SECOND_US);
 
         // This is how it looks to machines that resume from a memory snapshot.
-        (1..=3).for_each(|id| hosts.set_clock(id, 3600));
+        for id in 1..=3 {
+            hosts.set_clock(id, 3600);
+        }
         let before_us = now_us() + 3600 * SECOND_US;
         assert!(token(&client.acquire("b").await).0 > before_us - LAG_MAX_US);
         while !(1..=3).any(|id| hosts.cluster.logged(id).contains("the wall clock has jumped ahead")) {

@@ -38,7 +38,9 @@ fn a_preferred_member_with_a_full_disk_is_skipped_until_it_has_room() {
     let mut member = on_small_disk(env!("CARGO_BIN_EXE_lock-server"));
     member.args(cluster.arguments(2)).args(["--allow-volatile", "--auto-init"]).env("RUST_LOG", "info,tarpc=warn");
     let member = SmallDisk(member.stderr(cluster.open_log(2).expect("a log")).spawn().expect("it starts"));
-    [1, 3].into_iter().for_each(|id| cluster.spawn(id));
+    for id in [1, 3] {
+        cluster.spawn(id);
+    }
     run(async {
         let client = Client::open(&cluster, Duration::from_secs(600)).await;
         let filler = format!("/proc/{}/root{}/filler", member.0.id(), disk.display());

@@ -63,9 +63,12 @@ fn after_the_loss_of_all_data_no_bootstrap_waits_and_a_new_cluster_has_greater_t
         let mut cluster = Cluster::start(3).await;
         let before = grant(&cluster, "a").await;
         for forbidding in [1, 3] {
-            (1..=3).for_each(|id| lose(&mut cluster, id));
-            (1..=3)
-                .for_each(|id| spawn_with(&mut cluster, id, if id == forbidding { FORBIDDING } else { "--auto-init" }));
+            for id in 1..=3 {
+                lose(&mut cluster, id);
+            }
+            for id in 1..=3 {
+                spawn_with(&mut cluster, id, if id == forbidding { FORBIDDING } else { "--auto-init" });
+            }
             reports(&cluster, forbidding, "no-bootstrap prevents creating a cluster").await;
             // A bootstrap needs only a few messages from here.
             for id in (1..=3).cycle().take(30) {
@@ -125,7 +128,9 @@ fn after_a_return_to_an_older_copy_tokens_rise_and_the_member_with_the_lost_entr
         cluster.kill(1);
         lose(&mut cluster, 2);
         copy(&saved, &cluster.data_dir(2));
-        (2..=3).for_each(|id| cluster.spawn(id));
+        for id in 2..=3 {
+            cluster.spawn(id);
+        }
         assert!(grant(&cluster, "a").await > lost);
         cluster.spawn(1);
         reports(&cluster, 1, "committed entries are lost").await;
@@ -150,7 +155,9 @@ fn a_member_that_stops_for_lost_entries_keeps_them_when_it_is_restarted() {
         signal(cluster.pid(keeper), Signal::STOP);
         lose(&mut cluster, copied);
         copy(&saved, &cluster.data_dir(copied));
-        [copied, absent].into_iter().for_each(|id| cluster.spawn(id));
+        for id in [copied, absent] {
+            cluster.spawn(id);
+        }
         let serves = async |id| cluster.status(id).await.is_some_and(|status| status.serving);
         while !serves(copied).await || !serves(absent).await {
             tokio::time::sleep(POLL).await;

@@ -56,7 +56,9 @@ fn members_are_added_removed_and_replaced_while_a_lock_is_held() {
         let mut cluster = Cluster::stopped(4);
         let all = std::mem::take(&mut cluster.endpoints);
         cluster.endpoints = all[..3].to_vec();
-        (1..=3).for_each(|id| cluster.spawn(id));
+        for id in 1..=3 {
+            cluster.spawn(id);
+        }
         let mut holder = Client::open_attached(&cluster, LONG).await;
         let held = token(&holder.acquire("orders/1").await);
 
@@ -142,7 +144,9 @@ fn a_successor_with_the_old_list_has_the_new_address_and_the_replaced_member_sto
         // The fourth process is the successor of member 3.
         let mut cluster = Cluster::stopped(4);
         cluster.spares.insert(4);
-        (1..=3).for_each(|id| cluster.spawn(id));
+        for id in 1..=3 {
+            cluster.spawn(id);
+        }
         status_with(&cluster, 3, |status| status.applied_op > 0).await;
         cluster.kill(3);
         let new = cluster.endpoints[3].to_string();

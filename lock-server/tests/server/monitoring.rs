@@ -84,7 +84,9 @@ fn an_emptied_rules_file_and_half_a_certificate_raise_their_gauges_and_lock_no_c
         }
         let client = secured.connect(secured.issue(TEAM)).await;
         assert_matches!(client.acquire(client.open(1).await, 1, "team/a").await, Ok(Outcome::Granted { .. }));
-        files.iter().for_each(|(path, whole, _)| fs::write(path, whole).expect("written"));
+        for (path, whole, _) in &files {
+            fs::write(path, whole).expect("written");
+        }
         for (.., gauge) in &files {
             wait_for(ports[0], gauge, |value| value == 0.0).await;
         }

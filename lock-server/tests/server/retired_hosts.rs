@@ -117,9 +117,13 @@ fn a_retired_host_that_knows_the_view_waits_while_its_successor_is_missing_pause
 fn an_empty_member_joins_after_all_addresses_have_changed_and_while_the_view_is_corrected() {
     run(async {
         let mut cluster = Cluster::start(3).await;
-        (1..=3).for_each(|id| cluster.kill(id));
+        for id in 1..=3 {
+            cluster.kill(id);
+        }
         cluster.endpoints = Cluster::stopped(3).endpoints.clone();
-        (1..=2).for_each(|id| cluster.spawn(id));
+        for id in 1..=2 {
+            cluster.spawn(id);
+        }
         start_empty(&mut cluster, 3);
         until_joined(&cluster, 3).await;
 

@@ -221,8 +221,12 @@ fn after_a_restart_of_the_whole_cluster_the_lock_still_has_its_holder() {
         let mut cluster = Cluster::start(3).await;
         let mut holder = Client::open(&cluster, LONG).await;
         let held = holder.acquire("orders/1").await;
-        (1..=3).for_each(|id| cluster.kill(id));
-        (1..=3).for_each(|id| cluster.spawn(id));
+        for id in 1..=3 {
+            cluster.kill(id);
+        }
+        for id in 1..=3 {
+            cluster.spawn(id);
+        }
         let mut other = Client::open(&cluster, LONG).await;
         assert_eq!(other.acquire("orders/1").await, Outcome::Queued);
         assert_eq!(
@@ -262,7 +266,9 @@ fn a_second_signal_ends_a_member_that_waits_for_the_others() {
     run(async {
         let mut cluster = Cluster::stopped(3);
         cluster.extra = vec![["--durability", "epoch-ss"].map(str::to_owned).to_vec(); 3];
-        (1..=3).for_each(|id| cluster.spawn(id));
+        for id in 1..=3 {
+            cluster.spawn(id);
+        }
         let stopped = cluster.primary().await;
         cluster.kill(stopped % 3 + 1);
         signal(cluster.pid(stopped), Signal::TERM);

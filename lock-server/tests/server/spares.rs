@@ -59,7 +59,9 @@ fn at_the_forwarding_port_a_wanted_member_answers_itself_and_another_one_decline
         let (mut cluster, metrics) = watched(3);
         cluster.witnesses.insert(3);
         let ports = add_forwarding(&mut cluster);
-        (1..=3).for_each(|id| cluster.spawn(id));
+        for id in 1..=3 {
+            cluster.spawn(id);
+        }
         assert_only_the_wanted_member_answers(None, &ports[2], metrics[2]).await;
     });
 }
@@ -171,7 +173,9 @@ fn a_connection_to_a_former_primary_loses_its_seat_and_can_attach_again_in_a_lat
     const SEATS: &str = "plumeria_resource_used{resource=\"seats\"}";
     run(async {
         let (mut cluster, metrics) = watched(3);
-        (1..=3).for_each(|id| cluster.spawn(id));
+        for id in 1..=3 {
+            cluster.spawn(id);
+        }
         let mut holder = Client::open(&cluster, LONG).await;
         let held = token(&holder.acquire("a").await);
         let kept = holder.service.clone();

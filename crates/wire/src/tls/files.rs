@@ -159,7 +159,9 @@ fn fingerprint(roots: &RootCertStore) -> u32 {
         roots.roots.iter().map(|root| [&*root.subject, &*root.subject_public_key_info]).collect();
     let suite = aws_lc_rs::cipher_suite::TLS13_AES_128_GCM_SHA256.tls13().expect("it is a suite of TLS 1.3");
     let mut hash = suite.common.hash_provider.start();
-    sorted.into_iter().flatten().for_each(|part| hash.update(part));
+    for part in sorted.into_iter().flatten() {
+        hash.update(part);
+    }
     hash.finish().as_ref().first_chunk().copied().map_or(0, u32::from_be_bytes)
 }
 

@@ -63,7 +63,9 @@ impl Dropped {
 
     pub(crate) fn merge(&mut self, other: &Dropped) {
         self.count += other.count;
-        other.prefixes.iter().for_each(|prefix| self.add_prefix(prefix));
+        for prefix in &other.prefixes {
+            self.add_prefix(prefix);
+        }
     }
 
     fn add_prefix(&mut self, prefix: &str) {

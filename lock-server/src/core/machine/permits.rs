@@ -264,7 +264,7 @@ impl Machine {
 
     /// The notices for a live session's forced permits. Every keep-alive response must contain all of them.
     pub(super) fn forced_permit_notices(&self, session: SessionId) -> impl Iterator<Item = Notice> {
-        let owned = self.semaphores.of_session(session).filter(|_| self.lives(session));
+        let owned = if self.lives(session) { self.semaphores.of_session(session) } else { None };
         let forced = owned.into_iter().flat_map(|owned| &owned.forced);
         let forced = forced.filter_map(|token| self.semaphores.permits.get(token));
         forced.map(|permit| Notice::PermitForced { name: permit.name.clone(), acquire: permit.acquire })

@@ -204,7 +204,9 @@ mod tests {
     #[test]
     fn a_snapshot_shows_each_object_as_it_was_when_the_snapshot_began() {
         let mut map = Versioned::default();
-        (1..=6).for_each(|key| set(&mut map, 10 * key, u64::from(key)));
+        for key in 1..=6 {
+            set(&mut map, 10 * key, u64::from(key));
+        }
         map.freeze(6, Format::V6);
         let whole = parts(
             &mut map,
@@ -231,7 +233,9 @@ mod tests {
     fn objects_that_are_newer_than_the_snapshot_count_toward_its_budget() {
         let mut map = Versioned::default();
         map.freeze(0, Format::V6);
-        (1..=5).for_each(|key| set(&mut map, key, 1));
+        for key in 1..=5 {
+            set(&mut map, key, 1);
+        }
         assert_eq!(parts(&mut map, &[]).len(), 6, "one object in each part, then the end");
     }
 }

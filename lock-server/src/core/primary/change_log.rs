@@ -134,7 +134,9 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
     pub fn forget_idle(&mut self, now: Duration) -> Vec<String> {
         let idle = self.prefixes.iter().filter(|(_, watch)| now.saturating_sub(watch.fetched) > IDLE_MAX);
         let idle: Vec<String> = idle.map(|(prefix, _)| prefix.to_owned()).collect();
-        idle.iter().for_each(|prefix| self.forget(prefix));
+        for prefix in &idle {
+            self.forget(prefix);
+        }
         idle
     }
 
@@ -319,7 +321,9 @@ mod tests {
         let mut log: ChangeLog<u8> = ChangeLog::default();
         log.begin(7);
         let [old, _] = ["a", "b"].map(|prefix| log.watch(prefix, seconds(0), || 1).expect("it serves"));
-        ["a", "b", "c"].iter().for_each(|prefix| log.unwatch(prefix));
+        for prefix in ["a", "b", "c"] {
+            log.unwatch(prefix);
+        }
         log.watch("a", seconds(0), || 2);
         assert_eq!(log.take_ended(), ["b"]);
         assert_eq!(log.fetch("a", old, seconds(0)), Changes::Lost);

@@ -14,10 +14,10 @@ use crate::core::machine::Op;
 /// # Errors
 /// Fails if it has too many requests.
 pub fn bounded(submission: &Submission) -> Result<(), Refusal> {
-    match submission.requests.len() <= SUBMISSION_MAX_REQUESTS {
-        true => Ok(()),
-        false => Err(Refusal::Invalid(format!("a submission can contain at most {SUBMISSION_MAX_REQUESTS} requests"))),
+    if submission.requests.len() > SUBMISSION_MAX_REQUESTS {
+        return Err(Refusal::Invalid(format!("a submission can contain at most {SUBMISSION_MAX_REQUESTS} requests")));
     }
+    Ok(())
 }
 
 /// The commands of a submission, in order.
@@ -50,13 +50,13 @@ impl Tickets {
             )
         };
         let fitting: BTreeMap<_, _> = uses.iter().take(requests.len()).filter(fits).copied().collect();
-        match fitting.len() == uses.len() {
-            true => Ok(Tickets(fitting)),
-            false => Err(Refusal::Invalid(
+        if fitting.len() != uses.len() {
+            return Err(Refusal::Invalid(
                 "a transfer must accompany a release request, and a claim must accompany an exclusive acquire request"
                     .into(),
-            )),
+            ));
         }
+        Ok(Tickets(fitting))
     }
 
     /// The op for a transfer or claim, which contains only the hash of the secret. `None` for any other request.
@@ -83,8 +83,8 @@ pub fn command(op: &Op) -> Result<Vec<u8>, Refusal> {
 
 /// Rejects an encoded op that is too large.
 pub(crate) fn within_limit(command: Vec<u8>) -> Result<Vec<u8>, Refusal> {
-    match command.len() <= COMMAND_MAX_BYTES {
-        true => Ok(command),
-        false => Err(Refusal::Invalid(format!("a request must be at most {COMMAND_MAX_BYTES} bytes long"))),
+    if command.len() > COMMAND_MAX_BYTES {
+        return Err(Refusal::Invalid(format!("a request must be at most {COMMAND_MAX_BYTES} bytes long")));
     }
+    Ok(command)
 }

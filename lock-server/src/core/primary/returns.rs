@@ -76,7 +76,9 @@ mod tests {
     fn with_returns(ticks: u64, seconds: u64, returns_each: usize) -> u64 {
         service_ms(ticks, |ticker, second| {
             if second <= seconds {
-                (0..returns_each).for_each(|_| ticker.on_return());
+                for _ in 0..returns_each {
+                    ticker.on_return();
+                }
             }
         })
     }

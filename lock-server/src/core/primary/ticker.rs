@@ -149,7 +149,10 @@ impl<A> Ticker<A> {
         shortest_lease: Option<Duration>,
         read_clock: impl FnOnce() -> RawTime,
     ) -> Option<Duration> {
-        let counting = self.counting.as_mut().filter(|_| self.is_serving && self.uncommitted.is_none())?;
+        if !self.is_serving || self.uncommitted.is_some() {
+            return None;
+        }
+        let counting = self.counting.as_mut()?;
         if shortest_lease.is_none() && self.waiting.is_empty() {
             counting.is_idle = true;
             return None;
@@ -171,7 +174,10 @@ impl<A> Ticker<A> {
     /// Closes a tick: takes the keep-alives, then reads the clock. Returns the op, which must be submitted as urgent,
     /// or `None` if a tick is in flight or this member is not the active primary.
     pub fn close(&mut self, read_clock: impl FnOnce() -> RawTime) -> Option<Op> {
-        let counting = self.counting.as_mut().filter(|_| self.is_serving && self.uncommitted.is_none())?;
+        if !self.is_serving || self.uncommitted.is_some() {
+            return None;
+        }
+        let counting = self.counting.as_mut()?;
         let taken = std::mem::take(&mut self.waiting);
         let reading = read_clock();
         let elapsed = reading.since(counting.last);

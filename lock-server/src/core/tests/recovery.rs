@@ -312,7 +312,9 @@ fn a_session_with_very_many_recoveries_is_told_some_and_that_there_are_more() {
             dead
         })
         .collect();
-    dead.iter().for_each(|&dead| primary.abandon(dead));
+    for &session in &dead {
+        primary.abandon(session);
+    }
     let (notices, more) = primary.machine.revokes_of(mate, lock_protocol::NOTICES_MAX);
     assert_eq!((notices.len(), more), (RECOVERIES_MAX, true));
     let right = primary.recovery_of(mate, dead[0]).expect("the first is among them");
@@ -333,11 +335,10 @@ fn l25_a_session_that_held_only_shared_locks_needs_no_recovery() {
         for (text, token) in [("a", shared), ("b", exclusive)] {
             primary.ask(reader, Command::Downgrade { name: name(text), token });
         }
-        match dies {
-            true => drop(primary.dies_at(reader)),
-            false => {
-                assert_eq!(primary.apply(&Op::Close { session: reader }), Reply::Closed, "nothing was to be flushed")
-            }
+        if dies {
+            primary.dies_at(reader);
+        } else {
+            assert_eq!(primary.apply(&Op::Close { session: reader }), Reply::Closed, "nothing was to be flushed");
         }
         assert_eq!((primary.told(mate), primary.retained()), (vec![], vec![]));
         primary.sweep();

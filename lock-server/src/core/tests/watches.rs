@@ -58,8 +58,12 @@ impl Watcher {
 fn state(machine: &Machine) -> BTreeMap<LockName, WatchedLock> {
     let (mut locks, _) = machine.watched_page("", None, 1000);
     for lock in &mut locks {
-        lock.holders.iter_mut().for_each(|held| held.holder.since_ms = 0);
-        lock.waiters.iter_mut().for_each(|waiter| waiter.since_ms = 0);
+        for held in &mut lock.holders {
+            held.holder.since_ms = 0;
+        }
+        for waiter in &mut lock.waiters {
+            waiter.since_ms = 0;
+        }
     }
     locks.into_iter().map(|lock| (lock.name.clone(), lock)).collect()
 }
@@ -76,7 +80,9 @@ fn l26_a_watcher_whose_prefix_was_deleted_misses_no_change() {
     let mut primary = Primary::new();
     let session = primary.open(1, 60_000);
     let mut watcher = Watcher::new(&mut primary.machine);
-    watcher.log.forget_idle(ms(90_000)).iter().for_each(|prefix| primary.machine.unwatch(prefix));
+    for prefix in watcher.log.forget_idle(ms(90_000)).iter() {
+        primary.machine.unwatch(prefix);
+    }
     primary.acquire(session, "a", X);
     watcher.log.watch("", ms(90_000), || ());
     primary.machine.watch("");

@@ -94,25 +94,25 @@ impl Service {
 }
 
 fn check_schedule(schedule: &Schedule) -> Result<(), Refusal> {
-    match schedule.expression.len() <= SCHEDULE_MAX_BYTES && schedule.time_zone.len() <= TIME_ZONE_MAX_BYTES {
-        true => Ok(()),
-        false => Err(Refusal::Invalid(format!(
+    if schedule.expression.len() > SCHEDULE_MAX_BYTES || schedule.time_zone.len() > TIME_ZONE_MAX_BYTES {
+        return Err(Refusal::Invalid(format!(
             "a schedule must be at most {SCHEDULE_MAX_BYTES} bytes long, and its time zone at most \
              {TIME_ZONE_MAX_BYTES}"
-        ))),
+        )));
     }
+    Ok(())
 }
 
 /// Rejects a period that begins too far in the future, since its mark would suppress all runs until then.
 fn check_lead(period: Period, now: Duration) -> Result<(), Refusal> {
     let lead = Duration::from_millis(period.from_ms()).saturating_sub(now);
-    match lead <= PERIOD_LEAD_MAX {
-        true => Ok(()),
-        false => Err(Refusal::Invalid(format!(
+    if lead > PERIOD_LEAD_MAX {
+        return Err(Refusal::Invalid(format!(
             "the period begins {} after the primary's time, but the limit is {}; check both clocks (this host's and \
              the primary's)",
             wire::readable(lead),
             wire::readable(PERIOD_LEAD_MAX)
-        ))),
+        )));
     }
+    Ok(())
 }

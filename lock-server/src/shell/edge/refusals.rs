@@ -49,7 +49,9 @@ impl Refusals {
             Outcome::LimitReached { limit } if UsedUpQuota::parse(limit).is_some() => Some(limit),
             _ => None,
         });
-        reason.into_iter().for_each(|reason| self.log(reason));
+        if let Some(reason) = reason {
+            self.log(reason);
+        }
     }
 
     /// Removes the primary's address from a refusal for a forwarded client, without counting the refusal.

@@ -37,7 +37,9 @@ impl OutageReporter {
         if let Some(outage) = self.detector.sample(role, machine.progress(), clocks(self.began)) {
             self.report(outage);
         }
-        if let Some(served) = self.detector.served().filter(|_| role != ObservedRole::Behind) {
+        if let Some(served) = self.detector.served()
+            && role != ObservedRole::Behind
+        {
             self.write(Message::Served(served));
         }
     }

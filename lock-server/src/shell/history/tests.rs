@@ -40,7 +40,9 @@ fn temporary() -> tempfile::TempDir {
 /// Simulates one process that writes these batches and exits.
 fn write(dir: &Path, batches: impl IntoIterator<Item = Batch>) {
     let mut writer = Writer::new(dir.into(), SIZE, Arc::default());
-    batches.into_iter().for_each(|batch| writer.write(batch));
+    for batch in batches {
+        writer.write(batch);
+    }
     writer.close_span();
 }
 
@@ -89,7 +91,9 @@ fn the_line_of_an_outage_never_changes_and_is_found_for_each_prefix_but_only_in_
 #[test]
 fn old_files_are_removed_and_their_time_becomes_a_gap() {
     let dir = temporary();
-    (0..300).for_each(|step| write(dir.path(), [batch("a", step * 10)]));
+    for step in 0..300 {
+        write(dir.path(), [batch("a", step * 10)]);
+    }
     let files = files::list(dir.path());
     assert!(files.iter().map(|file| file.bytes).sum::<u64>() <= SIZE);
     let page = read(dir.path(), &query("", 0, 3000));
@@ -160,11 +164,15 @@ proptest! {
     #[test]
     fn after_a_crash_each_record_is_found_or_lies_in_a_gap(end in 1..2400_usize, hole in 0..2000_usize, length in 0..400_usize) {
         let dir = temporary();
-        (0..5).for_each(|step| write(dir.path(), [batch("a", step * 10)]));
+        for step in 0..5 {
+            write(dir.path(), [batch("a", step * 10)]);
+        }
         let path = &files::list(dir.path())[0].path;
         let mut bytes = fs::read(path).expect("read");
         bytes.truncate(end);
-        bytes.iter_mut().skip(hole).take(length).for_each(|byte| *byte = 0);
+        for byte in bytes.iter_mut().skip(hole).take(length) {
+            *byte = 0;
+        }
         fs::write(path, bytes).expect("written");
         write(dir.path(), [batch("a", 50)]);
         for step in 0..6 {

@@ -81,8 +81,10 @@ impl Progress {
             let after = self.after.clone();
             let read = move |application: &mut LockApplication| application.machine().jobs("", after.as_ref());
             let Some(mut page) = handle.visit(read).await else { return };
-            page.entries.iter().for_each(|job| self.partial.add(job, now_ms));
-            self.after = page.entries.pop().filter(|_| page.more).map(|last| last.run.name);
+            for job in &page.entries {
+                self.partial.add(job, now_ms);
+            }
+            self.after = if page.more { page.entries.pop().map(|last| last.run.name) } else { None };
             if self.after.is_none() {
                 self.complete = Some(std::mem::take(&mut self.partial));
                 return;

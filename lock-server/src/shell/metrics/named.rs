@@ -111,7 +111,9 @@ mod tests {
             let table = LockSettings { metrics_names: Some(names_max), ..LockSettings::default() };
             let mut named = Named::new(ShownNames::new(&table));
             named.set("b", "rare", 0);
-            (0..1000).map(|step| step * 7 % 1000).for_each(|value| named.set("a", &value.to_string(), value));
+            for value in (0..1000).map(|step| step * 7 % 1000) {
+                named.set("a", &value.to_string(), value);
+            }
             assert_eq!(named.samples().collect::<Vec<_>>(), expected);
         }
     }

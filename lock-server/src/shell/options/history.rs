@@ -47,9 +47,10 @@ impl HistorySettings {
 impl fmt::Display for HistorySettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let threshold = wire::readable(Duration::from_millis(self.threshold_ms));
-        match self.is_on() {
-            true => write!(f, "up to {} MiB; records holds and waits of at least {threshold}", self.bytes >> 20),
-            false => f.write_str("off"),
+        if self.is_on() {
+            write!(f, "up to {} MiB; records holds and waits of at least {threshold}", self.bytes >> 20)
+        } else {
+            f.write_str("off")
         }
     }
 }

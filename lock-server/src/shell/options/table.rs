@@ -174,8 +174,11 @@ impl FromStr for BootstrapCode {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let code = u64::from_str_radix(text.trim(), 16).ok().filter(|_| text.trim().len() == 16);
-        code.map(BootstrapCode).ok_or("a bootstrap code must be 16 hexadecimal digits")
+        let digits = text.trim();
+        match u64::from_str_radix(digits, 16) {
+            Ok(code) if digits.len() == 16 => Ok(BootstrapCode(code)),
+            _ => Err("a bootstrap code must be 16 hexadecimal digits"),
+        }
     }
 }
 

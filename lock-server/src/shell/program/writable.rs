@@ -25,7 +25,8 @@ pub(super) fn warnings(node: &NodeSettings) -> String {
                  the directory to its ReadWritePaths, or choose one below {advised}\n"
             );
         }
-        if let Some(existing) = real.ancestors().find(|path| path.exists()).filter(|_| !dir.starts_with(STATE_DIR))
+        if let Some(existing) = real.ancestors().find(|path| path.exists())
+            && !dir.starts_with(STATE_DIR)
             && let Err(error) = access(existing, Access::WRITE_OK | Access::EXEC_OK)
         {
             lines += &format!(

@@ -144,7 +144,9 @@ impl<E: Collected> Watchers<E> {
 
     fn end(&self) {
         let told = self.log.lock().end();
-        told.iter().for_each(|notifier| notifier.notify_waiters());
+        for notifier in &told {
+            notifier.notify_waiters();
+        }
     }
 
     fn collect(&self, machine: &mut Machine) {
@@ -153,7 +155,9 @@ impl<E: Collected> Watchers<E> {
             return;
         }
         let told = self.log.lock().append(changes);
-        told.iter().for_each(|notifier| notifier.notify_waiters());
+        for notifier in &told {
+            notifier.notify_waiters();
+        }
         self.forget_ended(machine);
     }
 
@@ -168,7 +172,9 @@ impl<E: Collected> Watchers<E> {
             *forgot = now;
             ended.extend(log.forget_idle(now));
         }
-        ended.iter().for_each(|prefix| E::UNWATCH(machine, prefix));
+        for prefix in &ended {
+            E::UNWATCH(machine, prefix);
+        }
     }
 
     fn begin_watch(&self, machine: &mut Machine, prefix: &str) -> Result<WatchPosition, Refusal> {

@@ -323,7 +323,9 @@ mod tests {
     #[test]
     fn a_quota_covers_all_connections_and_a_cancelled_watch_frees_its_part() {
         let places = &mut Places::default();
-        (1..=2).for_each(|id| call(places, id, Some(2), 0, 0).expect("within the quota"));
+        for id in 1..=2 {
+            call(places, id, Some(2), 0, 0).expect("within the quota");
+        }
         assert_listed("limit", call(places, 3, Some(2), 1, 0));
         places.end_call(1, &topic(0), false, Duration::from_secs(5));
         assert_listed("other", call(places, 3, Some(2), 1, 5));
@@ -333,7 +335,9 @@ mod tests {
     #[test]
     fn the_limits_on_watches_have_the_specified_texts() {
         let places = &mut Places::default();
-        (0..CONNECTION_WATCHES_MAX).for_each(|number| call(places, 1, None, number, 0).expect("there is room"));
+        for number in 0..CONNECTION_WATCHES_MAX {
+            call(places, 1, None, number, 0).expect("there is room");
+        }
         assert_listed("limit", call(places, 1, None, CONNECTION_WATCHES_MAX, 0));
         places.watches = WATCHES_MAX;
         assert_listed("limit", call(places, 2, None, 0, 0));
@@ -344,7 +348,9 @@ mod tests {
     fn full_tables_refuse_a_watch_until_others_are_given_up() {
         for (connections, step) in [(4, 10_000), (50, 0)] {
             let places = &mut Places::default();
-            (0..connections).for_each(|id| read(places, id as u64, id * step..id * step + 10_000));
+            for id in 0..connections {
+                read(places, id as u64, id * step..id * step + 10_000);
+            }
             assert!(places.resources().iter().any(|(_, used, limit)| used == limit));
             assert_matches!(call(places, 99, None, 99_999, 0), Err(Refusal::Busy(_)));
             assert_eq!(call(places, 99, None, 99_999, 2), Ok(()));

@@ -19,7 +19,9 @@ pub(crate) fn watched(count: usize) -> (Cluster, Vec<u16>) {
 
 pub(crate) async fn started(count: usize) -> (Cluster, Vec<u16>) {
     let (mut cluster, ports) = watched(count);
-    (1..=count).for_each(|id| cluster.spawn(id));
+    for id in 1..=count {
+        cluster.spawn(id);
+    }
     cluster.primary().await;
     (cluster, ports)
 }

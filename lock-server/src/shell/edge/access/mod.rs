@@ -174,12 +174,15 @@ impl Access {
         let Inner { path, rules, generation, last_read, is_rejected } = &*self.0;
         // Take the stamp before reading the file, so that a change during the read triggers another reload.
         *last_read.lock() = stamp(path);
-        let read = Rules::read(path).and_then(|read| match read.allow_nothing() {
-            true => Err(format!(
-                "{}: the file grants no permissions, so all clients would be refused; add at least one rule",
-                path.display()
-            )),
-            false => Ok(read),
+        let read = Rules::read(path).and_then(|read| {
+            if read.allow_nothing() {
+                Err(format!(
+                    "{}: the file grants no permissions, so all clients would be refused; add at least one rule",
+                    path.display()
+                ))
+            } else {
+                Ok(read)
+            }
         });
         is_rejected.store(read.is_err(), Ordering::Relaxed);
         match read {
@@ -272,9 +275,10 @@ impl Caller {
 
     /// Rejects a client that no rule allows to do anything. `action` describes its request.
     pub(crate) fn may_anything(&self, action: &str) -> Result<(), Refusal> {
-        match self.access.as_ref().is_none_or(|access| access.0.rules.read().allow_anything(self.names())) {
-            true => Ok(()),
-            false => Err(Refusal::Denied(format!("{NO_RULE} {self:#} to {action}"))),
+        if self.access.as_ref().is_none_or(|access| access.0.rules.read().allow_anything(self.names())) {
+            Ok(())
+        } else {
+            Err(Refusal::Denied(format!("{NO_RULE} {self:#} to {action}")))
         }
     }
 
@@ -323,10 +327,10 @@ impl Caller {
 
 /// Rejects an oversized client string before it is stored, logged or quoted.
 pub(super) fn check_size(what: &str, text: &str, most_bytes: usize) -> Result<(), Refusal> {
-    match text.len() <= most_bytes {
-        true => Ok(()),
-        false => Err(Refusal::Invalid(format!("{what} must be at most {most_bytes} bytes long, not {}", text.len()))),
+    if text.len() > most_bytes {
+        return Err(Refusal::Invalid(format!("{what} must be at most {most_bytes} bytes long, not {}", text.len())));
     }
+    Ok(())
 }
 
 /// The alternate form (`{:#}`) quotes the names, for use in a sentence. The plain form is for log fields.

@@ -178,7 +178,9 @@ mod tests {
     fn clients_with_tls_spread_their_reconnects_over_a_longer_time() {
         let seats = Seats::new(None, 1000);
         let taken: Vec<Seat> = (0..600).map(|_| seats.seat()).collect();
-        taken.iter().for_each(|seat| seat.take_for(1));
+        for seat in &taken {
+            seat.take_for(1);
+        }
         assert_eq!((seats.spread_ms(false), seats.spread_ms(true)), (100, 300));
     }
 

@@ -90,7 +90,9 @@ impl Spares {
         let mut primary = handle.last_serving_primary();
         while primary.changed().await.is_ok() {
             if *primary.borrow_and_update() != Some(handle.member()) {
-                self.0.lock().connections.values().for_each(|entry| entry.seat.give_back());
+                for entry in self.0.lock().connections.values() {
+                    entry.seat.give_back();
+                }
             }
         }
     }

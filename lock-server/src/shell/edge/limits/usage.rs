@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use lock_protocol::{Amounts, IDENTITY_MAX_BYTES, IdentityUse, PAGE_MAX_ENTRIES, Page, Refusal, ResourceUse, Usage};
+use lock_protocol::{
+    Amounts, IDENTITY_MAX_BYTES, IdentityUse, PAGE_MAX_ENTRIES, Page, Quota, Refusal, ResourceUse, Usage,
+};
 
 use super::forwarders::Forwarders;
 use super::seats::Seats;
@@ -85,8 +87,11 @@ impl Resources {
         }
         let more = identities.len() > PAGE_MAX_ENTRIES;
         let entries = identities.into_iter().take(PAGE_MAX_ENTRIES).map(|(identity, used)| {
-            let quota = self.access.as_ref().filter(|_| !identity.is_empty()).map(|access| access.quota(&identity));
-            IdentityUse { identity, used, quota: quota.unwrap_or_default() }
+            let quota = match &self.access {
+                Some(access) if !identity.is_empty() => access.quota(&identity),
+                _ => Quota::default(),
+            };
+            IdentityUse { identity, used, quota }
         });
         Usage { resources, identities: Page { entries: entries.collect(), more } }
     }

@@ -68,7 +68,9 @@ fn random_bytes_are_answered_and_malformed_ones_do_not_change_the_state() {
         number += 1;
         let before = (round % 100 == 0).then(|| (run.primary.snapshot(), run.primary.applied, run.primary.hash));
         let reply = Reply::decode(&run.primary.apply(number, &bytes)).expect("a reply");
-        if let Some((snapshot, applied, hash)) = before.filter(|_| reply == Reply::Malformed) {
+        if let Some((snapshot, applied, hash)) = before
+            && reply == Reply::Malformed
+        {
             // Every op changes these two.
             run.primary.applied = applied;
             run.primary.hash = hash;

@@ -33,9 +33,10 @@ fn a_snapshot_in_parts_shows_the_state_at_its_beginning_whatever_is_executed_bet
             parts.push(part);
             assert!(parts.iter().all(|part| part.bytes.len() <= budget + RECORD_MAX_BYTES));
             let joined: Vec<u8> = parts.into_iter().flat_map(|part: SnapshotPart| part.bytes).collect();
-            match is_whole {
-                true => assert!(joined == whole, "seed {seed}: the parts are not the snapshot"),
-                false => assert!(whole.starts_with(&joined), "seed {seed}: the parts so far are not its beginning"),
+            if is_whole {
+                assert!(joined == whole, "seed {seed}: the parts are not the snapshot");
+            } else {
+                assert!(whole.starts_with(&joined), "seed {seed}: the parts so far are not its beginning");
             }
             if run.random.one_in(3) {
                 run.primary.abandon_snapshot();

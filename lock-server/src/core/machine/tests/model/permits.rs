@@ -38,14 +38,17 @@ impl Model {
     fn slot_for(&self, name: &LockName, size: PermitSize) -> Option<u32> {
         let holders = || self.permits.iter().filter(|permit| permit.name == *name && permit.slot.is_some());
         let used: u32 = holders().map(|permit| permit.size.weight()).sum();
-        let slot = (0..).find(|slot| holders().all(|permit| permit.slot != Some(*slot)));
-        slot.filter(|_| used + size.weight() <= size.limit())
+        if used + size.weight() > size.limit() {
+            return None;
+        }
+        (0..).find(|slot| holders().all(|permit| permit.slot != Some(*slot)))
     }
 
     fn grant_permits(&mut self, name: &LockName) {
         while let Some(at) = self.permits.iter().position(|permit| permit.name == *name && permit.waits())
             && let ModelPermit { session, acquire, token, size, .. } = self.permits[at]
-            && let Some(slot) = self.slot_for(name, size).filter(|_| self.alive(session))
+            && let Some(slot) = self.slot_for(name, size)
+            && self.alive(session)
         {
             self.permits[at].slot = Some(slot);
             let notice = Notice::PermitGranted { acquire: RequestNumber(acquire), token: FencingToken(token), slot };
@@ -62,7 +65,7 @@ impl Model {
         wait: bool,
     ) -> Outcome {
         let is_first = !self.permits.iter().any(|permit| permit.name == *name && permit.waits());
-        let slot = self.slot_for(name, size).filter(|_| is_first);
+        let slot = if is_first { self.slot_for(name, size) } else { None };
         if slot.is_none() && !wait {
             return Outcome::NoPermit;
         }
@@ -100,7 +103,9 @@ impl Model {
     pub(super) fn drop_permits(&mut self, session: u64) {
         let mut own: Vec<_> = self.permits.iter().filter(|permit| permit.session == session).cloned().collect();
         own.sort_by_key(|permit| permit.acquire);
-        own.iter().for_each(|permit| self.release_permit(session, &permit.name, permit.acquire));
+        for permit in &own {
+            self.release_permit(session, &permit.name, permit.acquire);
+        }
     }
 
     pub(super) fn force_permit(&mut self, force: &ForceRelease) -> Reply {
@@ -253,9 +258,10 @@ impl Run {
         assert_eq!(listed.collect::<Vec<_>>(), expected.clone().into_iter().collect::<Vec<_>>());
         for event in self.primary.take_permit_changes() {
             let key = (event.permit.name, event.permit.token.0);
-            match event.change.is_end() {
-                true => assert!(self.permit_view.remove(&key).is_some(), "{key:?} ends twice"),
-                false => drop(self.permit_view.insert(key, event.permit.slot)),
+            if event.change.is_end() {
+                assert!(self.permit_view.remove(&key).is_some(), "{key:?} ends twice");
+            } else {
+                self.permit_view.insert(key, event.permit.slot);
             }
         }
         assert_eq!(self.permit_view, expected, "after {:?}", self.last);

@@ -72,7 +72,9 @@ impl Model {
         };
         let names: Vec<LockName> = self.queue.iter().filter(|entry| is_it(entry)).map(|e| e.name.clone()).collect();
         self.queue.retain(|waiter| !is_it(waiter));
-        names.iter().for_each(|name| self.pass_on_singles(name));
+        for name in &names {
+            self.pass_on_singles(name);
+        }
         self.pass_on(name);
     }
 
@@ -103,7 +105,9 @@ impl Model {
             let set = Some(self.op);
             self.queue.push(ModelEntry { name, session: id, mode, acquire: number, token: 0, set });
         }
-        set.iter().for_each(|(name, _)| self.pass_on_singles(name));
+        for (name, _) in set.iter() {
+            self.pass_on_singles(name);
+        }
         self.pass_on(set.first());
         if self.queue.iter().any(|entry| entry.set == Some(self.op)) {
             return Outcome::Queued;

@@ -135,7 +135,9 @@ impl Model {
     fn end(&mut self, id: u64, end: SessionEnd) -> Reply {
         if self.alive(id) {
             let forced = self.die(id, Some(end));
-            forced.iter().for_each(|grant| self.drop_held(grant.session, &grant.name));
+            for grant in &forced {
+                self.drop_held(grant.session, &grant.name);
+            }
             self.clean(id);
         }
         Reply::Closed
@@ -184,7 +186,9 @@ impl Model {
         let due: Vec<u64> = self.sessions.iter().filter(due).map(|session| session.id).collect();
         let expired = due.len() as u64;
         let forced: Vec<ModelEntry> = due.into_iter().flat_map(|id| self.die(id, None)).collect();
-        forced.iter().for_each(|grant| self.drop_held(grant.session, &grant.name));
+        for grant in &forced {
+            self.drop_held(grant.session, &grant.name);
+        }
         let mut gone = Vec::new();
         let mut forced = BTreeSet::new();
         for (id, floor) in keep_alives {
@@ -200,9 +204,10 @@ impl Model {
                 gone.push(*id);
             }
         }
-        match forced.is_empty() {
-            true => Reply::Ticked { gone, expired },
-            false => Reply::TickedForced { gone, expired, forced: forced.into_iter().collect() },
+        if forced.is_empty() {
+            Reply::Ticked { gone, expired }
+        } else {
+            Reply::TickedForced { gone, expired, forced: forced.into_iter().collect() }
         }
     }
 
@@ -210,11 +215,15 @@ impl Model {
         let due = |forced: &&ModelForced| forced.blocked && forced.until_us <= self.now_us;
         let mut due: Vec<ModelForced> = self.forced.iter().filter(due).cloned().collect();
         due.sort_by_key(|forced| (forced.until_us, forced.grant.session, forced.grant.name.clone()));
-        due.iter().for_each(|forced| self.unblock(forced.grant.session, &forced.grant.name));
+        for forced in &due {
+            self.unblock(forced.grant.session, &forced.grant.name);
+        }
         self.free_due_permits();
         self.end_due_delays();
         let dead: Vec<u64> = self.sessions.iter().filter(|session| session.dead).map(|session| session.id).collect();
-        dead.into_iter().for_each(|id| self.clean(id));
+        for id in dead {
+            self.clean(id);
+        }
     }
 
     pub(super) fn clean(&mut self, id: u64) {
@@ -306,10 +315,7 @@ impl Model {
             }
             _ => None,
         };
-        match release {
-            true => Outcome::Released { requeued: place },
-            false => place.map_or(Outcome::Gone, Outcome::from),
-        }
+        if release { Outcome::Released { requeued: place } } else { place.map_or(Outcome::Gone, Outcome::from) }
     }
 
     fn place(&self, id: u64, name: &LockName, number: u64) -> Option<Requeued> {
@@ -368,7 +374,7 @@ impl Model {
                 }
                 let has_room = self.waiting(id) < LIMITS.waiters_per_session && self.has_room_for(PLACE);
                 self.drop_held(id, &name);
-                let again = requeue.filter(|_| has_room).map(|mode| self.join(id, number, &name, mode));
+                let again = if has_room { requeue.map(|mode| self.join(id, number, &name, mode)) } else { None };
                 Outcome::Released { requeued: again.and_then(requeued) }
             }
             Command::AcquireAll { set } => self.acquire_all(id, number, set),

@@ -347,8 +347,12 @@ impl Run {
     fn watched(&self) -> Vec<WatchedLock> {
         let (mut locks, _) = self.primary.watched_page("", None, 1000);
         for lock in &mut locks {
-            lock.holders.iter_mut().for_each(|held| held.holder.since_ms = 0);
-            lock.waiters.iter_mut().for_each(|waiter| waiter.since_ms = 0);
+            for held in &mut lock.holders {
+                held.holder.since_ms = 0;
+            }
+            for waiter in &mut lock.waiters {
+                waiter.since_ms = 0;
+            }
         }
         locks
     }
@@ -474,8 +478,12 @@ impl Run {
 fn people(entries: &[LockEntry]) -> Vec<LockEntry> {
     let mut entries = entries.to_vec();
     for entry in &mut entries {
-        entry.holders.iter_mut().for_each(|holder| holder.since_ms = 0);
-        entry.waiters.iter_mut().for_each(|waiter| waiter.since_ms = 0);
+        for holder in &mut entry.holders {
+            holder.since_ms = 0;
+        }
+        for waiter in &mut entry.waiters {
+            waiter.since_ms = 0;
+        }
     }
     entries
 }

@@ -27,15 +27,15 @@ fn for_teams(op: Op, machine: &Machine, random: &mut Random) -> Op {
             let run = BeginRun { marks_on_success: random.one_in(2), reports_end: true, ..mark.into() };
             Op::BeginRun { run, owner, quota: Some(marks) }
         }
-        Op::DeleteMark { name, .. } => match machine.marks.by_name.get(&name).filter(|_| random.one_in(2)) {
-            Some(stored) => Op::EndRun(EndRun {
+        Op::DeleteMark { name, .. } => match machine.marks.by_name.get(&name) {
+            Some(stored) if random.one_in(2) => Op::EndRun(EndRun {
                 session: stored.mark.session,
                 name,
                 number: stored.number,
                 outcome: RunOutcome::Succeeded,
                 ended_ms: 1,
             }),
-            None => Op::DeleteMarks { prefix: name.to_string(), after: None },
+            _ => Op::DeleteMarks { prefix: name.to_string(), after: None },
         },
         other => other,
     }

@@ -164,9 +164,10 @@ fn a_forced_lock_does_not_wait_for_the_lock_delay_when_its_holder_dies() {
         assert_matches!(script.apply(&force(false)), Reply::Forced(ended) if ended.len() == 1);
         assert_eq!(script.holders("forced"), [holder], "blocked while the holder may rely on it");
         script.machine.take_effects();
-        match is_abandoned {
-            true => script.end(holder, SessionEnd::Abandoned),
-            false => script.expire(holder, waiter),
+        if is_abandoned {
+            script.end(holder, SessionEnd::Abandoned);
+        } else {
+            script.expire(holder, waiter);
         }
         assert_eq!(script.holders("forced"), [waiter], "in the op in which it died");
         let told = granted(&script.machine.take_effects());

@@ -225,7 +225,9 @@ fn l37_limits_refuse_only_new_reservations_and_leave_room_for_sessions() {
         let answer = script.call_as("shop", Some(15), ReservationCall::Take(numbered(number).into()));
         assert_eq!(matches!(answer, Ok(LimitReached(_))), is_refused);
     }
-    (1..6).for_each(|number| drop(script.reserve(&numbered(number))));
+    for number in 1..6 {
+        script.reserve(&numbered(number));
+    }
     assert_eq!(script.try_take(&numbered(6)), LimitReached("the cluster stores at most 6 reservations".into()));
     let session = script.session_of("shop", 1000);
     token(&script.acquire(session, "a", X));

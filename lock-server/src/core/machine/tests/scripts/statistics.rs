@@ -9,7 +9,9 @@ use crate::core::machine::{Durations, Op};
 
 fn durations(us: &[u64]) -> Durations {
     let mut durations = Durations::default();
-    us.iter().for_each(|us| durations.record(*us));
+    for &duration_us in us {
+        durations.record(duration_us);
+    }
     durations
 }
 

@@ -107,7 +107,9 @@ fn l38_an_evicted_session_leaves_its_queues_and_keeps_its_lock_until_its_lease_e
         script.next(other, command.clone());
         script.next(session, command);
     }
-    (0..1_000).for_each(|_| drop(script.next(session, permit())));
+    for _ in 0..1_000 {
+        script.next(session, permit());
+    }
     script.pass(2_000, &[session, other]);
     assert_eq!(script.machine.oldest_permit_wait().as_millis(), 2_000);
     for more in [true, false] {
@@ -135,7 +137,9 @@ fn l38_a_session_gets_nothing_between_the_ops_of_its_eviction() {
                 script.next(asking, command.clone());
             }
         }
-        (0..SWEEP_MAX_STEPS).for_each(|_| drop(script.next(session, permit())));
+        for _ in 0..SWEEP_MAX_STEPS {
+            script.next(session, permit());
+        }
         let evict = Op::Evict { session, now: false };
         assert_matches!(script.apply(&evict), Reply::Evicted { more: true, .. });
         script.apply(&Op::Close { session: holder });
@@ -173,7 +177,9 @@ fn l38_a_session_ends_at_once_if_it_holds_nothing_or_the_operator_skips_the_wait
     {
         let mut script = Script::new();
         let session = script.open(1, 10_000);
-        command.into_iter().for_each(|command| drop(script.next(session, command)));
+        if let Some(command) = command {
+            script.next(session, command);
+        }
         script.apply(&Op::Evict { session, now });
         assert_eq!(script.machine.usage(None).next().is_none(), has_ended);
     }

@@ -142,12 +142,13 @@ impl Shares {
     pub(crate) fn admit(&self, identity: &str, is_path_full: bool) -> Result<(), String> {
         let own = self.identities.lock().get(identity).map_or(0, |(_, connections)| *connections);
         let unreserved = self.connections_max - self.connections_max / RESERVE_PART;
-        match own < FEW_CONNECTIONS || (!is_path_full && self.connections.load(Relaxed) < unreserved) {
-            true => Ok(()),
-            false => Err(format!(
+        if own < FEW_CONNECTIONS || (!is_path_full && self.connections.load(Relaxed) < unreserved) {
+            Ok(())
+        } else {
+            Err(format!(
                 "the client '{identity}' already has {own} connections, and this member reserves its remaining ones \
                  for other clients; close some of this client's connections, or share them"
-            )),
+            ))
         }
     }
 
@@ -196,7 +197,9 @@ impl Shares {
 /// Call this after every change. The bytes per turn only change when the second identity comes or goes.
 fn set_turns(identities: &BTreeMap<Arc<str>, (Arc<Share>, usize)>) {
     let bytes = if identities.len() == 1 { ALONE_TURN_BYTES } else { SHARED_TURN_BYTES };
-    identities.values().take(2).for_each(|(share, _)| share.reads.set(bytes));
+    for (share, _) in identities.values().take(2) {
+        share.reads.set(bytes);
+    }
 }
 
 impl Share {

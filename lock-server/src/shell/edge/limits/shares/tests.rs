@@ -29,7 +29,9 @@ fn neither_a_connection_nor_an_identity_takes_the_whole_queue() {
     assert_eq!(fill(&quiet, Lane::Acquire).len(), 1);
     drop(taken);
     assert_eq!(fill(&greedy, Lane::Acquire).len(), 1, "another identity works");
-    shares.latest.lock().iter_mut().flatten().for_each(|(_, time)| *time -= WORKING_TIME);
+    for (_, time) in shares.latest.lock().iter_mut().flatten() {
+        *time -= WORKING_TIME;
+    }
     assert_eq!(fill(&greedy, Lane::Acquire).len() * 256, 16_384, "it works alone again");
 }
 
