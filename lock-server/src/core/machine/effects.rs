@@ -286,7 +286,7 @@ impl Machine {
         let asked = self.effects.asked.range(first..).filter(|(session, _)| self.sessions.live(**session).is_some());
         asked.flat_map(move |(&session, names)| {
             let last = after.filter(|(last, _)| *last == session).map(|(_, name)| name);
-            names.range::<LockName, _>(behind(last)).filter_map(move |name| self.revoke_of(session, name))
+            names.range::<LockName, _>(range_after(last)).filter_map(move |name| self.revoke_of(session, name))
         })
     }
 
@@ -295,7 +295,7 @@ impl Machine {
         self.effects.widely_held.range::<LockName, _>((first, Unbounded)).flat_map(move |name| {
             let last = after.filter(|(_, of)| of == name).map(|(session, _)| session);
             let holders = match self.table.get(name) {
-                Some(Lock::Full(lock)) => Some(lock.holders.range::<SessionId, _>(behind(last))),
+                Some(Lock::Full(lock)) => Some(lock.holders.range::<SessionId, _>(range_after(last))),
                 _ => None,
             };
             holders.into_iter().flatten().filter_map(move |(&session, _)| self.revoke_of(session, name))
@@ -303,10 +303,10 @@ impl Machine {
     }
 
     /// Up to `limit` of one session's revokes, sorted by name and starting after `after`.
-    pub(crate) fn revokes_behind(&self, session: SessionId, after: Option<&LockName>, limit: usize) -> Vec<Revoke> {
+    pub(crate) fn revokes_after(&self, session: SessionId, after: Option<&LockName>, limit: usize) -> Vec<Revoke> {
         let Some(entry) = self.sessions.live(session) else { return Vec::new() };
         let asked = self.effects.asked.get(&session).into_iter();
-        let asked = asked.flat_map(|names| names.range::<LockName, _>(behind(after))).take(limit);
+        let asked = asked.flat_map(|names| names.range::<LockName, _>(range_after(after))).take(limit);
         let widely_held = entry.held.intersection(&self.effects.widely_held);
         let widely_held = widely_held.filter(|name| Some(*name) > after).take(limit);
         let mut names: Vec<&LockName> = asked.chain(widely_held).collect();
@@ -319,7 +319,7 @@ impl Machine {
     /// are more than `limit`. With [`lock_protocol::NOTICES_MAX`], all forcibly released locks fit in one keep-alive
     /// response.
     pub fn revokes_of(&self, session: SessionId, limit: usize) -> (Vec<Notice>, bool) {
-        let revokes = self.revokes_behind(session, None, limit + 1).into_iter().map(Notice::from);
+        let revokes = self.revokes_after(session, None, limit + 1).into_iter().map(Notice::from);
         let (recoveries, more) = self.recoveries_of(session);
         let forced = self.forced_notices(session).chain(self.forced_permit_notices(session));
         let mut notices = recoveries.chain(forced).chain(revokes);
@@ -350,6 +350,6 @@ impl Machine {
     }
 }
 
-fn behind<T>(last: Option<&T>) -> (Bound<&T>, Bound<&T>) {
+fn range_after<T>(last: Option<&T>) -> (Bound<&T>, Bound<&T>) {
     (last.map_or(Unbounded, Excluded), Unbounded)
 }

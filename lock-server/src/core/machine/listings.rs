@@ -131,7 +131,7 @@ impl Machine {
         match listing {
             Listing::Permits { prefix, after, .. } => self.list_permits(prefix, after.as_ref()),
             Listing::Marks { prefix, after } => {
-                let marks = self.marks.behind(prefix, after.as_ref()).filter_map(|stored| stored.done().cloned());
+                let marks = self.marks.after(prefix, after.as_ref()).filter_map(|stored| stored.done().cloned());
                 let (marks, more) = page(marks, |mark| [mark.name.as_str(), &mark.client, &mark.host]);
                 Listed::Marks { marks, more }
             }
@@ -150,7 +150,7 @@ impl Machine {
 
     /// A page of the jobs with this prefix.
     pub fn jobs(&self, prefix: &str, after: Option<&LockName>) -> Page<Job> {
-        let jobs = self.marks.behind(prefix, after).map(|stored| self.job_of(stored));
+        let jobs = self.marks.after(prefix, after).map(|stored| self.job_of(stored));
         let (entries, more) = page(jobs, |job| [job.run.name.as_str(), &job.run.client, &job.run.host]);
         Page { entries, more }
     }

@@ -86,7 +86,7 @@ impl Marks {
     }
 
     /// The marks with this prefix that come after a name.
-    pub(super) fn behind(&self, prefix: &str, after: Option<&LockName>) -> impl Iterator<Item = &StoredMark> {
+    pub(super) fn after(&self, prefix: &str, after: Option<&LockName>) -> impl Iterator<Item = &StoredMark> {
         let start = first_name(prefix, after.map_or(Unbounded, Excluded));
         let marks = start.into_iter().flat_map(|start| self.by_name.range((start, Unbounded)));
         marks.take_while(move |(name, _)| name.as_str().starts_with(prefix)).map(|(_, stored)| stored)
@@ -300,7 +300,7 @@ impl Machine {
 
     /// Removes one page of the marks with this prefix. After a full page, the answer says where the next one begins.
     pub(super) fn on_delete_marks(&mut self, prefix: &str, after: Option<&LockName>) -> DeletedMarks {
-        let names = self.marks.behind(prefix, after).take(PAGE_MAX_ENTRIES).map(|stored| stored.mark.name.clone());
+        let names = self.marks.after(prefix, after).take(PAGE_MAX_ENTRIES).map(|stored| stored.mark.name.clone());
         let names: Vec<LockName> = names.collect();
         for name in &names {
             self.remove_mark(name);

@@ -384,7 +384,7 @@ pub fn pages(machine: &Machine, wanted: &[Wanted]) -> Vec<Vec<Notice>> {
     let page = |Wanted { session, after }: &Wanted| match after {
         None => machine.revokes_of(*session, NOTICES_MAX).0,
         Some(last) => {
-            let revokes = machine.revokes_behind(*session, Some(last), NOTICES_MAX);
+            let revokes = machine.revokes_after(*session, Some(last), NOTICES_MAX);
             revokes.into_iter().map(Notice::from).collect()
         }
     };

@@ -438,8 +438,8 @@ impl Run {
         }
         assert_eq!(self.all_revokes(), asked, "the derived revokes are those of the model");
         for of_one in asked.chunk_by(|one, next| one.session == next.session) {
-            assert_eq!(self.primary.revokes_behind(of_one[0].session, None, 1000), of_one);
-            let rest = self.primary.revokes_behind(of_one[0].session, Some(&of_one[0].name), 2);
+            assert_eq!(self.primary.revokes_after(of_one[0].session, None, 1000), of_one);
+            let rest = self.primary.revokes_after(of_one[0].session, Some(&of_one[0].name), 2);
             assert!(of_one[1..].starts_with(&rest) && rest.len() == 2.min(of_one.len() - 1));
         }
         self.asked = asked;
