@@ -134,7 +134,7 @@ impl TickerTask {
                 if self.connections.longest_handshake_wait() > BACKLOG_WAIT {
                     self.keep_alives.core.lock().on_handshake_backlog();
                 }
-                self.read_what_came().await;
+                self.read_pending_requests().await;
                 self.tick().await;
             }
         }
@@ -148,7 +148,7 @@ impl TickerTask {
     }
 
     /// Lets other tasks read connections and handle requests, until no new requests arrive.
-    async fn read_what_came(&self) {
+    async fn read_pending_requests(&self) {
         let mut before = self.keep_alives.heard.load(Ordering::Relaxed);
         for turn in 1..=*TURNS.end() {
             self.network.turn().await;
