@@ -75,9 +75,9 @@
 //!   memory.
 //! - Opening a store reads up to 4 MiB beyond the end of the log to look for damage, or the whole log buffer if a flush
 //!   proof is damaged.
-//! - With [`FlushMarkMode::Lazy`], damage to the frames of the last flush before a power loss can look like an
+//! - With [`FlushProofMode::Lazy`], damage to the frames of the last flush before a power loss can look like an
 //!   interrupted write. On a mapped medium, this applies to the last 16 flushes, and to process exit as well.
-//!   [`Store::close`] and [`FlushMarkMode::Sync`] prevent it.
+//!   [`Store::close`] and [`FlushProofMode::Sync`] prevent it.
 //! - A log that has lost ops accepts only a repair ([`Store::repair`]) or a snapshot that replaces it.
 //! - [`Store::scrub`] reads files through the page cache, so it can miss damage on the disk. Cluster members read the
 //!   device instead, using `shell/scrub_step.rs`. Both check only the newest snapshot.
@@ -99,7 +99,7 @@ pub use crate::core::control::CONTROL_MAX_BYTES;
 pub use crate::core::error::{Error, Part};
 pub use crate::core::frame::Frame;
 pub use crate::core::log_reader::{Outcome, SnapshotMeta, StoreContents};
-pub use crate::core::options::{Backend, FlushMarkMode, Options};
+pub use crate::core::options::{Backend, FlushProofMode, Options};
 pub use crate::core::scrub::ScrubReport;
 pub use crate::core::scrub::{Finding, Scrubbed};
 pub use crate::core::skipped::SkippedFrames;

@@ -2,7 +2,7 @@
 //!
 //! A tail that was never flushed looks just like a damaged one, because the checksum is wrong in both cases. A flush
 //! proof tells them apart. One is written after each flush, or after at most 16 flushes on a mapped medium. It needs no
-//! flush of its own, since the next flush makes it durable, but with [`crate::FlushMarkMode::Sync`] it is flushed
+//! flush of its own, since the next flush makes it durable, but with [`crate::FlushProofMode::Sync`] it is flushed
 //! immediately. Writes alternate between two proofs in different pages. At most one of them is not yet durable, so the
 //! other is always intact.
 

@@ -17,7 +17,7 @@ use crate::core::scanner;
 use crate::core::snapshot;
 use crate::core::superblock::Superblock;
 use crate::medium::{Media, Medium};
-use crate::{Error, FlushMarkMode, Options, Part, SkippedFrames, Store};
+use crate::{Error, FlushProofMode, Options, Part, SkippedFrames, Store};
 
 impl<M: Medium> Store<M> {
     /// Opens the store on these media and reads its contents. Everything that it returns is
@@ -104,7 +104,7 @@ impl<M: Medium> Store<M> {
             self.record.opening.checked_add(1).ok_or(Error::Damaged { part: Part::Control, detail })?;
         self.record.opening_position = self.log.tail();
         self.record.boot_id = self.media.store.boot_id();
-        self.record.flushes_proofs = options.witness == FlushMarkMode::Sync;
+        self.record.flushes_proofs = options.witness == FlushProofMode::Sync;
         self.log.begin_opening(self.record.opening);
         self.flush()?;
         // The proof must be durable before frames use the reach that it allows.

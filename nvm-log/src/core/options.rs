@@ -41,7 +41,7 @@ impl fmt::Display for Backend {
 
 /// When a flush proof becomes durable. The proof shows whether an incomplete tail of the log was ever durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum FlushMarkMode {
+pub enum FlushProofMode {
     /// With the next flush, at no extra cost. If the frames of the last flush before a power loss are damaged, they can
     /// look as if they had never been flushed.
     #[default]
@@ -59,7 +59,7 @@ pub struct Options {
     /// formatting.
     pub ring_bytes: u64,
     /// When flush proofs become durable.
-    pub witness: FlushMarkMode,
+    pub witness: FlushProofMode,
     /// Whether the file back end maps a file that is on persistent memory, instead of writing it like any other file.
     pub may_map: bool,
     /// Whether opening the store skips the frames covered by the newest snapshot (see [`crate::SkippedFrames`]). A log
@@ -72,7 +72,7 @@ impl Default for Options {
         Options {
             backend: Backend::File,
             ring_bytes: 64 << 20,
-            witness: FlushMarkMode::Lazy,
+            witness: FlushProofMode::Lazy,
             may_map: true,
             skip_covered: false,
         }

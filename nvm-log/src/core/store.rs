@@ -18,7 +18,7 @@ use crate::core::snapshot::Unfinished;
 use crate::core::statistics::Statistics;
 use crate::core::superblock::{Identity, Superblock};
 use crate::medium::{Guarantee, Media, Medium};
-use crate::{Error, FlushMarkMode, Frame, Native, Options, ScrubFiles};
+use crate::{Error, FlushProofMode, Frame, Native, Options, ScrubFiles};
 
 /// Distance in bytes from the tail to a flush proof's reach, for a large log buffer. Opening a store reads that far
 /// beyond the end of the log.
@@ -69,7 +69,7 @@ impl<M: Medium> Store<M> {
         let boot_id = media.store.boot_id();
         let superblock = Superblock { identity, salt, geometry, backend: options.backend, boot_id };
         superblock.write(&mut media.store)?;
-        let flushes_proofs = options.witness == FlushMarkMode::Sync;
+        let flushes_proofs = options.witness == FlushProofMode::Sync;
         let mut record = Record { cluster: identity.cluster, opening: 1, boot_id, flushes_proofs, ..Record::default() };
         let mut buffer = Vec::new();
         for sequence in 0..2 {
@@ -250,7 +250,7 @@ impl<M: Medium> Store<M> {
         Ok(())
     }
 
-    /// Whether flushing frames needs a flush proof. Only a mapped medium with [`FlushMarkMode::Lazy`] skips proofs.
+    /// Whether flushing frames needs a flush proof. Only a mapped medium with [`FlushProofMode::Lazy`] skips proofs.
     #[inline]
     fn is_proof_due(&self) -> bool {
         self.record.flushes_proofs || !self.is_mapped() || self.flushes_since_proof >= MEMORY_FLUSHES_PER_PROOF

@@ -19,7 +19,7 @@ use super::run::{SALT, Tearing};
 use super::undo_media::UndoMedia;
 use crate::core::layout::{Geometry, NARROW, PAGE};
 use crate::sim::{Event, Images};
-use crate::{FlushMarkMode, Frame, Options, SnapshotMeta, Store};
+use crate::{FlushProofMode, Frame, Options, SnapshotMeta, Store};
 
 /// How long each of these tests runs.
 const SECONDS: u64 = 2;
@@ -168,7 +168,7 @@ fn forged_counters_and_positions_beyond_their_limit_are_refused() {
 fn live(images: Images, random: &mut Random) -> Result<bool, String> {
     let bytes: usize = images.iter().map(Vec::len).sum();
     let media = UndoMedia::new(images);
-    let witness = if random.one_in(4) { FlushMarkMode::Sync } else { FlushMarkMode::Lazy };
+    let witness = if random.one_in(4) { FlushProofMode::Sync } else { FlushProofMode::Lazy };
     let options = Options { skip_covered: random.one_in(2), witness, ..options() };
     let Ok((mut store, found)) = Store::open_on(media.media(), &options) else { return Ok(false) };
     let held: usize = found.frames.iter().map(|frame| frame.body.len()).sum();

@@ -6,7 +6,7 @@ use std::io::ErrorKind;
 use super::run::{Run, SALT, Step, Tearing};
 use super::{identity, options};
 use crate::sim::{Images, SimDisk};
-use crate::{Error, FlushMarkMode, Frame, Options, Outcome, SnapshotMeta, Store, StoreContents};
+use crate::{Error, FlushProofMode, Frame, Options, Outcome, SnapshotMeta, Store, StoreContents};
 
 #[test]
 fn a_damaged_durable_frame_is_reported_at_every_opening_until_it_is_repaired() {
@@ -66,7 +66,7 @@ fn an_incomplete_unflushed_tail_is_torn() {
 #[test]
 fn a_gap_before_a_whole_frame_is_uncertain_unless_flush_proofs_are_synchronous() {
     assert_eq!(torn(&options(), true).0.outcome, Outcome::Uncertain { dropped_bytes: 384 });
-    let certain = Options { witness: FlushMarkMode::Sync, ..options() };
+    let certain = Options { witness: FlushProofMode::Sync, ..options() };
     assert_eq!(torn(&certain, true).0.outcome, Outcome::Torn { dropped_bytes: 384 });
 }
 

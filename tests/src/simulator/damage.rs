@@ -7,9 +7,9 @@ use nvm_log::sim::SimDisk;
 
 use super::dice::Dice;
 
-/// Superblocks, flush marks and control slots lie below this offset, and the log buffer lies above it.
+/// Superblocks, flush proofs and control slots lie below this offset, and the log buffer lies above it.
 const RING_BEGIN: usize = 0x1_8000;
-/// Offsets of the flush marks.
+/// Offsets of the flush proofs.
 const MARKS: [usize; 2] = [0x2000, 0x3000];
 /// Number of attempts to find a place that holds data.
 const TRIES: usize = 32;
@@ -33,8 +33,8 @@ enum Kind {
 pub(crate) struct Places(Vec<(Kind, usize, usize)>);
 
 impl Places {
-    /// Whether a flush mark and the frames that it covers may be lost together.
-    pub(crate) fn is_flush_mark_lost(&self) -> bool {
+    /// Whether a flush proof and the frames that it covers may be lost together.
+    pub(crate) fn is_flush_proof_lost(&self) -> bool {
         let hits = |in_ring: bool| self.0.iter().any(|(_, which, at)| *which == 0 && (*at >= RING_BEGIN) == in_ring);
         hits(true) && hits(false)
     }
@@ -53,7 +53,7 @@ pub(crate) fn damage(disk: &SimDisk, dice: &mut Dice) -> Places {
     Places((0..places).filter_map(|_| damage_one(disk, dice)).collect())
 }
 
-/// Flips a bit in both flush marks, and in the last frame of a log that has not wrapped around yet.
+/// Flips a bit in both flush proofs, and in the last frame of a log that has not wrapped around yet.
 pub(crate) fn last_frame_and_marks(disk: &SimDisk) -> Places {
     let last = disk.visible()[0].iter().rposition(|byte| *byte != 0);
     let places: Vec<_> = MARKS.into_iter().chain(last).map(|at| (Kind::Flip, 0, at)).collect();

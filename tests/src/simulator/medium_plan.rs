@@ -49,8 +49,8 @@ pub(crate) struct MediumPlan {
     pub(crate) durability: Durability,
     /// Size in bytes of the unit that the medium keeps or loses atomically: a word, a cache line, a sector or a page.
     pub(crate) unit_bytes: usize,
-    /// The flush mark is flushed immediately, so that damage never looks like a torn log tail.
-    pub(crate) flush_mark_is_sync: bool,
+    /// The flush proof is flushed immediately, so that damage never looks like a torn log tail.
+    pub(crate) flush_proof_is_sync: bool,
     pub(crate) log_bytes: u64,
     /// Probability that the machine dies with its process.
     pub(crate) machine_dies: u64,
@@ -92,7 +92,7 @@ impl MediumPlan {
         MediumPlan {
             durability,
             unit_bytes: *dice.pick(units),
-            flush_mark_is_sync: dice.chance(300_000),
+            flush_proof_is_sync: dice.chance(300_000),
             log_bytes: LOG_BYTES.0 as u64,
             machine_dies: *dice.pick(&[0, 300_000, 800_000]),
             crash_in_flush: if dice.chance(500_000) { dice.spread((300, 20_000)) } else { 0 },
@@ -138,7 +138,7 @@ impl MediumPlan {
         MediumPlan {
             durability: Durability::Durable,
             unit_bytes: 512,
-            flush_mark_is_sync: false,
+            flush_proof_is_sync: false,
             log_bytes: LOG_BYTES.0 as u64,
             machine_dies: 0,
             crash_in_flush: 0,

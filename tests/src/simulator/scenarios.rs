@@ -17,7 +17,7 @@ const AWAY_US: u64 = 7_000_000;
 /// A fixed sequence of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Scenario {
-    /// One backup lags, and all members die. The other backup loses its last frame and its flush marks. Both backups
+    /// One backup lags, and all members die. The other backup loses its last frame and its flush proofs. Both backups
     /// start before the primary.
     DamagedTail,
     /// The same, but the note of the flush is lost too. That is beyond the guarantees.

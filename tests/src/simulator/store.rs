@@ -8,7 +8,7 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 
 use nvm_log::sim::{Sim, SimDisk};
-use nvm_log::{Backend, FlushMarkMode, Outcome, SkippedFrames};
+use nvm_log::{Backend, FlushProofMode, Outcome, SkippedFrames};
 use rsm::storage::{
     Contents, Damaged, RecordStore, RecordWriter, WriterEvent, contents, identity_of, read_skipped, stored_state,
 };
@@ -30,7 +30,7 @@ const RECOVERY_OPERATIONS: u64 = 9;
 const SECTOR_BYTES: usize = 512;
 /// Maximum number of bytes that an interrupted write may complete.
 const CUT_MAX_BYTES: u64 = 1024;
-/// In memory, a flush mark is written after this many flushes. On other media, it is written after every flush.
+/// In memory, a flush proof is written after this many flushes. On other media, it is written after every flush.
 const MEMORY_LINE_FLUSHES: usize = 16;
 /// Maximum number of times that opening a store is interrupted.
 const INTERRUPTIONS_MAX: usize = 3;
@@ -105,7 +105,7 @@ pub(crate) struct Store {
     /// The contents that the core expects: `durable` plus all pending records.
     pub(crate) asked: Image,
     pub(crate) note: NoteFile,
-    /// `durable` without the last flushes, which may not be covered by a flush mark yet.
+    /// `durable` without the last flushes, which may not be covered by a flush proof yet.
     before_last_flushes: Image,
     last_flushes: VecDeque<Vec<Record>>,
     /// Maximum number of such flushes.
@@ -138,8 +138,8 @@ pub(crate) struct Store {
     is_damaged: bool,
     /// Whether the medium was damaged while the process was running, and has not been fully repaired.
     is_rotten: bool,
-    /// Whether the damage may have hit a flush mark and the frames that it covers.
-    is_flush_mark_lost: bool,
+    /// Whether the damage may have hit a flush proof and the frames that it covers.
+    is_flush_proof_lost: bool,
     /// Whether the snapshot being written may be damaged.
     is_part_rotten: bool,
     mutation: Mutation,
@@ -152,7 +152,7 @@ impl Store {
             Durability::Memory | Durability::Ring => Backend::Shm,
             Durability::Durable | Durability::Process => Backend::File,
         };
-        let witness = if plan.flush_mark_is_sync { FlushMarkMode::Sync } else { FlushMarkMode::Lazy };
+        let witness = if plan.flush_proof_is_sync { FlushProofMode::Sync } else { FlushProofMode::Lazy };
         let options = nvm_log::Options {
             backend,
             ring_bytes: plan.log_bytes,
@@ -193,7 +193,7 @@ impl Store {
             lost_power: false,
             is_damaged: false,
             is_rotten: false,
-            is_flush_mark_lost: false,
+            is_flush_proof_lost: false,
             is_part_rotten: false,
             mutation,
         }
@@ -433,7 +433,7 @@ impl Store {
         let places = change(&self.disk);
         self.is_damaged = true;
         self.is_rotten = true;
-        self.is_flush_mark_lost |= places.is_flush_mark_lost();
+        self.is_flush_proof_lost |= places.is_flush_proof_lost();
         self.is_part_rotten |= self.is_in_snapshot;
         places
     }
@@ -452,7 +452,7 @@ impl Store {
         let mut findings = writer.scrub(u64::MAX)?; // the log
         findings.extend(writer.scrub(u64::MAX)?); // the rest
         self.is_rotten = !findings.is_empty() || self.is_part_rotten;
-        self.is_flush_mark_lost &= self.is_rotten;
+        self.is_flush_proof_lost &= self.is_rotten;
         Ok(findings)
     }
 
@@ -570,10 +570,10 @@ impl Store {
             return Ok((image, pending().take(count).cloned().collect()));
         }
         let may_be_lazy = self.lost_power || self.flushes_per_line > 1;
-        let is_lazy = may_be_lazy && self.options.witness == FlushMarkMode::Lazy;
+        let is_lazy = may_be_lazy && self.options.witness == FlushProofMode::Lazy;
         let noted = self.note.content.map(|note| note.entry).filter(|entry| entry.view == self.durable.view());
         let is_proven = noted.is_some_and(|entry| last_of(found) < entry);
-        let doubtful = self.is_damaged && !is_proven && (is_lazy || self.is_flush_mark_lost);
+        let doubtful = self.is_damaged && !is_proven && (is_lazy || self.is_flush_proof_lost);
         let last = self.last_flushes.iter().flatten().chain(pending());
         if doubtful && latest_match(&self.before_last_flushes, last, found, true).is_some() {
             return Err(Unusable::TakenForTorn);
@@ -621,7 +621,7 @@ impl Store {
         self.given_up = None;
         self.lost_power = false;
         self.is_rotten = false;
-        self.is_flush_mark_lost = false;
+        self.is_flush_proof_lost = false;
         self.is_part_rotten = false;
     }
 
