@@ -11,7 +11,7 @@ use futures::future::{Either, select};
 use crate::core::cache::CachedLock;
 use crate::shell::background::Background;
 pub use crate::shell::locks::receipt::Receipt;
-pub use crate::shell::locks::sections::{BlockedLock, LockId, Pass, RunningSection};
+pub use crate::shell::locks::sections::{LockId, OccupiedLock, Pass, RunningSection};
 use crate::shell::validity;
 use crate::{FencingToken, LockClient, LockGuard, OnceError, Run, Ticket, TransferError};
 
@@ -26,8 +26,8 @@ pub fn start_hooks_without_io(client: &LockClient) {
 }
 
 /// The lock with this name, if critical sections are running under it.
-pub fn blocked_lock(client: &LockClient, name: &str) -> Option<BlockedLock> {
-    client.parts().locks.table.find(name).and_then(BlockedLock::of)
+pub fn occupied_lock(client: &LockClient, name: &str) -> Option<OccupiedLock> {
+    client.parts().locks.table.find(name).and_then(OccupiedLock::of)
 }
 
 /// Whether a user of this client holds the lock.
@@ -41,8 +41,8 @@ pub fn has_permit(client: &LockClient, name: &crate::LockName) -> bool {
 }
 
 /// All locks under which critical sections are running.
-pub fn blocked_locks(client: &LockClient) -> Vec<BlockedLock> {
-    client.parts().locks.table.locals().into_iter().filter_map(BlockedLock::of).collect()
+pub fn occupied_locks(client: &LockClient) -> Vec<OccupiedLock> {
+    client.parts().locks.table.locals().into_iter().filter_map(OccupiedLock::of).collect()
 }
 
 /// Like [`Receipt::claim`], for a library that counts the acquisitions itself. Returns false if the grant is in use.

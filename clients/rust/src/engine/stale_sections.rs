@@ -9,7 +9,7 @@ use std::sync::Once;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use lock_client::library::{BlockedLock, Pass, RunningSection, after_losses, blocked_lock, blocked_locks};
+use lock_client::library::{OccupiedLock, Pass, RunningSection, after_losses, occupied_lock, occupied_locks};
 use lock_client::{LockName, Mode};
 
 use super::{Error, ErrorKind, EventKind, Mutex, Session, Sessions, Wait};
@@ -51,7 +51,7 @@ impl Purpose {
 /// Locks from ended sessions under which critical sections are still running.
 #[derive(Default)]
 pub(super) struct FormerLocks {
-    locks: Mutex<Vec<BlockedLock>>,
+    locks: Mutex<Vec<OccupiedLock>>,
     /// False if `locks` is empty, so that acquiring a cached lock needs no mutex.
     has_any: AtomicBool,
 }
@@ -60,17 +60,17 @@ impl FormerLocks {
     /// Must be called before the next session can open.
     pub(super) fn add(&self, ended: &Session) {
         let mut locks = self.locks.lock();
-        locks.extend(blocked_locks(&ended.client));
+        locks.extend(occupied_locks(&ended.client));
         self.has_any.store(!locks.is_empty(), Ordering::Release);
     }
 
     #[inline]
-    fn named(&self, name: &LockName) -> Vec<BlockedLock> {
+    fn named(&self, name: &LockName) -> Vec<OccupiedLock> {
         if !self.has_any.load(Ordering::Acquire) {
             return Vec::new();
         }
         let mut locks = self.locks.lock();
-        locks.retain(BlockedLock::has_blocks);
+        locks.retain(OccupiedLock::has_sections);
         self.has_any.store(!locks.is_empty(), Ordering::Release);
         locks.iter().filter(|lock| lock.name() == name).cloned().collect()
     }
@@ -78,15 +78,15 @@ impl FormerLocks {
 
 impl Sessions {
     /// The locks with this name, from any session, under which critical sections are running.
-    pub(crate) fn blocked(&self, name: &LockName) -> impl Iterator<Item = BlockedLock> + use<> {
-        let current = self.with_open(|session| blocked_lock(&session.client, name.as_str()));
+    pub(crate) fn blocked(&self, name: &LockName) -> impl Iterator<Item = OccupiedLock> + use<> {
+        let current = self.with_open(|session| occupied_lock(&session.client, name.as_str()));
         self.former.named(name).into_iter().chain(current)
     }
 
     /// Whether a critical section with an invalid guard is running under this lock. Only then does
     /// [`Purpose::NestedSection`] matter.
     pub fn has_stale_section(&self, name: &LockName) -> bool {
-        self.blocked(name).any(|lock| lock.has_invalid_block())
+        self.blocked(name).any(|lock| lock.has_invalid_section())
     }
 
     /// The quick check for a critical section under a cached lock. If it fails, the section must take the slow path.
@@ -96,7 +96,7 @@ impl Sessions {
     }
 
     /// Returns one of these locks that has a conflicting stale critical section, together with the requested mode.
-    pub(super) fn excluding(&self, locks: &[(LockName, Mode)]) -> Option<(BlockedLock, Mode)> {
+    pub(super) fn excluding(&self, locks: &[(LockName, Mode)]) -> Option<(OccupiedLock, Mode)> {
         locks.iter().find_map(|(name, mode)| Some((self.blocked(name).find(|lock| lock.excludes(*mode))?, *mode)))
     }
 
@@ -108,8 +108,8 @@ impl Sessions {
         locks: &[(LockName, Mode)],
         acquire: impl Future<Output = T>,
     ) -> T {
-        let blocked = locks.iter().filter_map(|(name, _)| blocked_lock(&session.client, name.as_str()));
-        let passes: Vec<_> = blocked.map(BlockedLock::pass).collect();
+        let blocked = locks.iter().filter_map(|(name, _)| occupied_lock(&session.client, name.as_str()));
+        let passes: Vec<_> = blocked.map(OccupiedLock::pass).collect();
         let warn = || {
             for name in passes.iter().filter_map(Pass::take_report) {
                 self.warn(name, GOES_BACK);
@@ -143,7 +143,7 @@ impl Sessions {
     }
 
     /// Like [`Sessions::excluding`], but also logs the first such lock for each critical section.
-    pub(super) fn warn_if_excluded(&self, locks: &[(LockName, Mode)], warning: &Once) -> Option<(BlockedLock, Mode)> {
+    pub(super) fn warn_if_excluded(&self, locks: &[(LockName, Mode)], warning: &Once) -> Option<(OccupiedLock, Mode)> {
         self.excluding(locks).inspect(|(lock, _)| warning.call_once(|| self.warn(lock.name(), IN_USE)))
     }
 

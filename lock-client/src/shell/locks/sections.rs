@@ -19,7 +19,7 @@ pub struct LockId(usize);
 /// Keeps a guard's grant even if its lease expires. Drop it before the guard.
 #[derive(Debug)]
 pub struct RunningSection {
-    lock: BlockedLock,
+    lock: OccupiedLock,
     key: GuardKey,
     follows_stale_section: bool,
 }
@@ -31,7 +31,7 @@ impl RunningSection {
         let mut list = guard.local.acquisitions.lock();
         list.running.push(key);
         let follows_stale_section = list.running[0].term < key.term;
-        RunningSection { lock: BlockedLock(Arc::clone(&guard.local)), key, follows_stale_section }
+        RunningSection { lock: OccupiedLock(Arc::clone(&guard.local)), key, follows_stale_section }
     }
 
     /// Whether its lease term or its grace period has ended. If that happened before it began, the grant may be gone.
@@ -44,7 +44,7 @@ impl RunningSection {
         self.follows_stale_section
     }
 
-    /// See [`BlockedLock::id`].
+    /// See [`OccupiedLock::id`].
     pub fn lock_id(&self) -> LockId {
         self.lock.id()
     }
@@ -69,11 +69,11 @@ impl Drop for RunningSection {
 
 /// A lock under which critical sections are running. It can outlive its session.
 #[derive(Clone, Debug)]
-pub struct BlockedLock(Arc<LocalLock>);
+pub struct OccupiedLock(Arc<LocalLock>);
 
-impl BlockedLock {
+impl OccupiedLock {
     pub(crate) fn of(local: Arc<LocalLock>) -> Option<Self> {
-        Some(BlockedLock(local)).filter(BlockedLock::has_blocks)
+        Some(OccupiedLock(local)).filter(OccupiedLock::has_sections)
     }
 
     /// Name of the lock.
@@ -91,12 +91,12 @@ impl BlockedLock {
     }
 
     /// Whether any critical section is still running.
-    pub fn has_blocks(&self) -> bool {
+    pub fn has_sections(&self) -> bool {
         !self.0.acquisitions.lock().running.is_empty()
     }
 
     /// Whether any critical section's guard is lost. That can happen before its lease term has ended.
-    pub fn has_invalid_block(&self) -> bool {
+    pub fn has_invalid_section(&self) -> bool {
         let list = self.0.acquisitions.lock();
         // Without a grace period, no critical section is lost before the oldest.
         let graced = list.running.iter();
@@ -115,7 +115,7 @@ impl BlockedLock {
         token.is_some_and(|token| !self.0.is_forced(token))
     }
 
-    /// Resolves when [`BlockedLock::excludes`] is false.
+    /// Resolves when [`OccupiedLock::excludes`] is false.
     pub async fn admits(&self, mode: Mode) {
         self.0.lease().until(|| !self.excludes(mode)).await;
     }
@@ -128,15 +128,15 @@ impl BlockedLock {
     }
 }
 
-/// See [`BlockedLock::pass`].
+/// See [`OccupiedLock::pass`].
 #[derive(Debug)]
-pub struct Pass(BlockedLock);
+pub struct Pass(OccupiedLock);
 
 impl Pass {
     /// The lock's name, if the session is now releasing it from under a stale critical section. Each grant is reported
     /// only once.
     pub fn take_report(&self) -> Option<&LockName> {
-        let Pass(BlockedLock(local)) = self;
+        let Pass(OccupiedLock(local)) = self;
         let (term, _) = local.lease().live_term()?;
         if local.look(CachedLock::has_graces) {
             return None;
@@ -152,7 +152,7 @@ impl Pass {
 
 impl Drop for Pass {
     fn drop(&mut self) {
-        let Pass(BlockedLock(local)) = self;
+        let Pass(OccupiedLock(local)) = self;
         if !local.is_inherited() {
             local.acquisitions.lock().passes -= 1;
         }
