@@ -20,7 +20,7 @@ type opener struct {
 
 	mu      sync.Mutex
 	request wire.Session
-	// When the nonce was first sent, or nil if the next request needs a new nonce.
+	// When the nonce was first sent, or nil before the first request.
 	first *instant
 	// Requests that were sent along with a hello, and that no greeting has picked up yet.
 	early map[*wire.Conn]sentOpen

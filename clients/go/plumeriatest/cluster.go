@@ -40,7 +40,7 @@ type Cluster struct {
 	// Guards the pipes.
 	mu    sync.Mutex
 	input io.WriteCloser
-	// Nil if the server cannot stop individual members.
+	// The server's replies to the commands in input.
 	answers *bufio.Reader
 }
 

@@ -26,8 +26,8 @@
 //! - Without TLS, connections are neither encrypted nor authenticated. A member then listens only
 //!   on loopback, unless the operator passes `--insecure-listen-anywhere`.
 //! - The connection limit applies to the whole member, not to each client.
-//! - Members and clients share one runtime thread. Many client requests or TLS handshakes at once
-//!   can delay heartbeats.
+//! - Without network threads, members and clients share one runtime thread. Many client requests or TLS handshakes at
+//!   once can then delay heartbeats.
 #![forbid(unsafe_code)]
 
 mod calls;

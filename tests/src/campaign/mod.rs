@@ -26,7 +26,7 @@
 //! Without namespaces, a campaign runs on loopback, where it can still kill and stop processes and change the member
 //! list.
 //!
-//! Python, Node and Go clients take part through small driver processes (`driver.rs`, `languages.rs`).
+//! Python, Node, Go and Java clients take part through small driver processes (`driver.rs`, `languages.rs`).
 //!
 //! `kill_loops.rs` is a preset with a fixed sequence of kills and additional checks. The workload that protects a real
 //! PostgreSQL database is a separate script, `tests/fencing/bank.py`. `procedures/` contains the random operator, which

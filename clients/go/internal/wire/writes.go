@@ -88,8 +88,7 @@ func readMark(d *decoder) *Mark {
 	return &Mark{From: d.time(), Until: d.time(), Started: d.time(), Process: readProcess(d), Token: d.uint()}
 }
 
-// BeginRun is like SetMark, but for a run that ends with EndRun. The response is nil if any member is too old to store
-// outcomes.
+// BeginRun is like SetMark, but for a run that ends with EndRun.
 func BeginRun(w Write, from, until, started time.Time, marksOnSuccess bool) Call[*Written] {
 	mark := SetMark(w, from, until, started)
 	encode := func(e *encoder) {

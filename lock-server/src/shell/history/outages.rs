@@ -11,7 +11,7 @@ use crate::core::history::{Clocks, ObservedRole, OutageDetector};
 use crate::core::machine::Machine;
 use crate::shell::metrics::Counters;
 
-/// Owned by the replica, and never blocks. It also works when the history is off, but then uses no files.
+/// Owned by the replica, and never blocks. It also works when the history is off, but then ignores its files.
 #[derive(Debug)]
 pub(crate) struct OutageReporter {
     detector: OutageDetector,

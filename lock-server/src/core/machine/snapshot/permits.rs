@@ -1,4 +1,4 @@
-//! Permit and mark records in a format 8 or 9 snapshot, and the checks made when reading them.
+//! Permit and mark records in snapshots since format 8, and the checks made when reading them.
 
 use lock_protocol::{FencingToken, LockName};
 use serde::{Deserialize, Serialize};
