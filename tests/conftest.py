@@ -1,4 +1,4 @@
-"""What all suites in this directory share."""
+"""Setup shared by all suites in this directory."""
 
 import importlib.metadata
 import os
@@ -10,7 +10,8 @@ import pytest
 
 HERE = Path(__file__).parent
 
-# These suites take long or start their own kind of workers, so each runs only if the command line names it, and alone.
+# These suites are slow or start their own kind of workers, so each runs on its own, and only when listed on the command
+# line.
 collect_ignore = ["balancers", "chart", "drill", "hosts", "queues", "site", "spring", "stored", "tutorial", "upgrades"]
 
 

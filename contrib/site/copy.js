@@ -1,9 +1,9 @@
 // Makes the copy button of a terminal session copy only its commands, without prompts and output.
 'use strict';
 {
-  /** A line after a prompt, with the lines that a backslash joins to it. */
+  /** The line after a prompt, including its backslash continuation lines. */
   const COMMAND = /(?<=^\$ )(.*\\\n)*.*/gm;
-  /** mdBook's function for the text of a sample. */
+  /** mdBook's function that returns a sample's text. */
   const wholeText = window.playground_text;
 
   /** @type {(sample: HTMLElement, hidden?: boolean) => string} */

@@ -7,7 +7,7 @@ import re
 import sys
 import textwrap
 
-# The further lines of a declaration begin with a tab or a bracket, and its comment with spaces.
+# A declaration's continuation lines start with a tab or a bracket, and its comment lines start with spaces.
 DECLARATION = re.compile(r"(?m)^((?:func|type|var|const) .*(?:\n+[\t})].*)*)")
 NAME = re.compile(r"(?:func|type) (?:\((?:\w+ )?\*?(\w+).*?\) )?(\w+)")
 

@@ -1,4 +1,4 @@
-"""Writes mdBook's sources to the directory that the argument names. Pages keep their paths in the repository.
+"""Writes mdBook's sources to the directory given as the argument. Pages keep their repository paths.
 
 docs/README.md is the only list of pages. Its headings and its links without an anchor become the navigation.
 """
@@ -71,7 +71,7 @@ def read_index() -> dict[str, list[Path]]:
 
 
 def with_site_links(page: Path, text: str, pages: list[Path], out: Path) -> str:
-    """Adapts the links of a page, and copies the pictures and source files that they name."""
+    """Rewrites a page's links, and copies the images and source files that they point to."""
 
     def adapt(link: re.Match[str]) -> str:
         if not link["path"]:
@@ -89,7 +89,7 @@ def with_site_links(page: Path, text: str, pages: list[Path], out: Path) -> str:
 
 
 def write_api_pages(out: Path) -> list[str]:
-    """Writes a page with the modules of each library. Returns the lines for the navigation."""
+    """Writes a page listing each library's modules. Returns the navigation lines."""
     summary = []
     for language, modules in LIBRARIES.items():
         directory = language.lower()

@@ -1,4 +1,4 @@
-"""Runs pdoc for the Python library, and writes to the directory that the argument names."""
+"""Runs pdoc on the Python library, and writes to the directory given as the argument."""
 
 import re
 import sys

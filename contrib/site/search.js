@@ -3,7 +3,7 @@
 /* global elasticlunr */
 'use strict';
 {
-  /** Length of a phrase that counts as a quotation, and of the longest query, in words. */
+  /** The length, in words, at which a phrase counts as a quotation, and the maximum query length. */
   const QUOTE = 4;
   const QUERY_MAX = 60;
   /** Added to the number of sections that contain a word, so that the rarest words do not dominate. */
@@ -204,11 +204,11 @@
       .sort((a, b) => b.score - a.score);
   };
 
-  // mdBook listens only for keys, so it misses a text that is pasted with the mouse.
+  // mdBook listens only for key events, so it misses text pasted with the mouse.
   const field = document.getElementById('mdbook-searchbar');
   field.addEventListener('input', () => field.dispatchEvent(new Event('keyup')));
 
-  // After a search for a sentence, mdBook would highlight each letter "a" of the page.
+  // After a search for a sentence, mdBook would highlight every letter "a" on the page.
   for (const mark of document.querySelectorAll('mark')) {
     if (words(mark.textContent).every((word) => stopWords.has(word))) mark.replaceWith(...mark.childNodes);
   }

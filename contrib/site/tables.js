@@ -1,12 +1,12 @@
-// Makes room for the prose in tables, and prepares wide tables for a phone.
+// Makes room for prose in tables, and adapts wide tables for phones.
 'use strict';
 {
   const PROSE_WORDS_MIN = 6;
-  // For layout.css, because CSS cannot select by the length of a text.
+  // layout.css needs this because CSS cannot select by text length.
   for (const cell of document.querySelectorAll('td')) {
     cell.classList.toggle('prose', cell.textContent.split(' ').length >= PROSE_WORDS_MIN);
   }
-  // On a phone, layout.css shows the heading of its column beside each cell of a wide table.
+  // On a phone, layout.css shows the column heading next to each cell of a wide table.
   for (const table of document.querySelectorAll('table:has(th:nth-child(6))')) {
     table.classList.add('wide');
     const headings = table.querySelectorAll('th');

@@ -1,4 +1,4 @@
-"""Starts load balancers with the configurations of the manual and of the Helm chart."""
+"""Starts load balancers using the configurations from the manual and the Helm chart."""
 
 import re
 import shutil
@@ -29,7 +29,7 @@ def start(deployment: Deployment, name: str) -> None:
 
 
 def start_sized(deployment: Deployment, program: str, port: int, hosts: Sequence[int], slots: int) -> None:
-    """Starts "haproxy" or "nginx" in front of these hosts, with room for `slots` connections of clients."""
+    """Starts "haproxy" or "nginx" in front of these hosts, with room for `slots` client connections."""
     name = f"{program}-{port}"
     if program == "nginx":
         start_nginx(deployment, name, with_hosts(sample("nginx", "listen 7121", f"listen {port}"), hosts), slots)
@@ -40,7 +40,7 @@ def start_sized(deployment: Deployment, program: str, port: int, hosts: Sequence
 
 
 def with_hosts(config: str, hosts: Sequence[int]) -> str:
-    """Replaces each list of servers with one that has a line like the first for each host."""
+    """Replaces each server list with one line per host, modelled on the list's first line."""
 
     def lines(servers: re.Match[str]) -> str:
         first = servers[0].splitlines(keepends=True)[0]
@@ -50,7 +50,7 @@ def with_hosts(config: str, hosts: Sequence[int]) -> str:
 
 
 def sample(language: str, old: str, new: str) -> str:
-    # The configuration is the first block of its language. A later `text` block has output.
+    # The configuration is the first block in its language. A later `text` block shows output.
     text = samples(PAGE, language)[0]
     assert old in text, f"the manual has no '{old}'"
     return text.replace(old, new)
@@ -66,18 +66,19 @@ def start_haproxy(deployment: Deployment, name: str, config: str) -> None:
 def start_nginx(deployment: Deployment, name: str, config: str, slots: int) -> None:
     module = Path(shutil.which("nginx") or "").resolve().parents[1] / "lib/nginx/modules/ngx_stream_module.so"
     head = f"load_module {module};\n" if module.exists() else ""
-    # Each client's connection takes two, and the listening socket takes one.
+    # Each client connection counts twice, and the listening socket counts once.
     head += f"daemon off; master_process off; pid {name}.pid; events {{ worker_connections {2 * slots + 1}; }}\n"
     (deployment.directory / f"{name}.conf").write_text(head + config)
     deployment.start(name, "nginx", "-e", "stderr", "-p", str(deployment.directory), "-c", f"{name}.conf")
 
 
 def service(deployment: Deployment) -> str:
-    """Imitates the chart's Service with HAProxy, with the port and the readiness probe of the rendered chart.
+    """Emulates the chart's Service with HAProxy, using the rendered chart's port and readiness probe.
 
-    Like kube-proxy with iptables, it picks a ready pod at random, tries no second one, and leaves open connections
-    alone. It removes a member later than a kubelet, which sees the end of a process at once, and does not pause after
-    a probe that has timed out. It lacks the liveness probe, which would act only after the faults of this test.
+    Like kube-proxy with iptables, it picks a ready pod at random, never tries a second one, and leaves open connections
+    alone. It removes a member later than a kubelet would, since a kubelet notices a process exit immediately and does
+    not pause after a probe times out. There is no liveness probe, because it would only act after this test's faults
+    are over.
     """
     chart = str(CHECKOUT / "contrib/kubernetes/plumeria")
     text = deployment.run("helm", "template", "plumeria", chart, "--set=oneAddress.enabled=true")

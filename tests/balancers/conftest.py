@@ -1,6 +1,6 @@
 """Tests clients behind real load balancers with the manual's configurations, in network namespaces.
 
-With `-n COUNT`, that many tests run at a time, each with a network of its own.
+With `-n COUNT`, that many tests run in parallel, each in its own network.
 """
 
 import resource
@@ -32,7 +32,7 @@ def pytest_configure(config):
     workers.use_namespaces(config)
     if config.option.tx and config.option.numprocesses:
         config.option.tx = config.option.tx[:1] * config.option.numprocesses
-        # Each worker still gets its tests in the order of their file.
+        # Each worker still receives its tests in file order.
         config.option.dist, config.option.maxschedchunk = "load", 1
 
 
@@ -42,7 +42,7 @@ def pytest_generate_tests(metafunc):
 
 
 def pytest_terminal_summary(terminalreporter):
-    """Prints the property `result` of each test, because the output of a worker is shown only after a failure."""
+    """Prints each test's `result` property, because a worker's output is shown only on failure."""
     reports = terminalreporter.getreports("passed") + terminalreporter.getreports("failed")
     for line in sorted(value for it in reports for key, value in it.user_properties if key == "result"):
         terminalreporter.write_line(line)
@@ -59,6 +59,6 @@ def network():
 
 @pytest.fixture(autouse=True)
 def logs(deployment):
-    """pytest shows this output only for a test that has failed."""
+    """pytest shows this output only if the test fails."""
     yield
     deployment.print_logs()

@@ -1,7 +1,7 @@
 """Three members with TLS at the manual's addresses, each in a network namespace.
 
-This process and the balancers reach all members. The namespace of the clients reaches only the balancers, unless a
-test opens a route. Host N has the address 10.0.0.N, and runs member N until that member is replaced.
+This process and the balancers can reach all members. The client namespace can reach only the balancers, unless a test
+opens a route. Host N has the address 10.0.0.N, and runs member N until that member is replaced.
 """
 
 import contextlib
@@ -43,7 +43,7 @@ NETWORK = f"""
 class Deployment:
     def __init__(self, directory: Path, stack: contextlib.ExitStack, file_limit: int | None, has_spares: bool) -> None:
         self.directory, self.stack, self.file_limit = directory, stack, file_limit
-        # Whether the members have `forward-spares`.
+        # Whether the members run with `forward-spares`.
         self.has_spares = has_spares
         self.hosts = {member: member for member in MEMBERS}
         self.servers: dict[str, subprocess.Popen[bytes]] = {}
@@ -102,19 +102,19 @@ class Deployment:
         return int(json.loads(self.operate("members", "wait", "--json"))["primary"])
 
     def set_cut(self, host: int, is_cut: bool) -> None:
-        """Drops the packets between this host and those of the other members."""
+        """Drops packets between this host and the other members' hosts."""
         for other in set(HOSTS) - {host}:
             for sender, receiver in [(host, other), (other, host)]:
                 entry = [f"10.0.0.{receiver}", "dev", "eth0", "lladdr", NOWHERE]
                 self.run("ip", "-n", f"member-{sender}", "neighbour", "replace" if is_cut else "delete", *entry)
 
     def variables(self, port: int) -> dict[str, str]:
-        """The environment of a client of the balancer at this port."""
+        """The environment for a client that connects to the balancer on this port."""
         line = (self.directory / "locks/me/credentials").read_text()
         return VARIABLES | {"LOCK_CREDENTIALS": line, "LOCK_ENDPOINTS": f"{FRONT}:{port}"}
 
     def client_connections(self, port: int | None = None) -> int:
-        """The number of open connections from the namespace of the clients, to this port or to any."""
+        """The number of open connections from the client namespace, to this port or to any port."""
         selection = [f"dport = :{port}"] if port else []
         return len(self.run(*AS_CLIENT, "ss", "-Htn", "state", "established", *selection).splitlines())
 
@@ -136,7 +136,7 @@ def need_programs(*names: str) -> None:
 
 
 def ask(client: subprocess.Popen[str], line: str = "", seconds: float = TIMEOUT) -> str:
-    """Returns the client's answer to a line, or "" if it has ended or does not answer in time."""
+    """Returns the client's reply to a line, or "" if it has exited or does not reply in time."""
     assert client.stdin and client.stdout
     with contextlib.suppress(BrokenPipeError):
         os.write(client.stdin.fileno(), f"{line}\n".encode())
@@ -145,7 +145,7 @@ def ask(client: subprocess.Popen[str], line: str = "", seconds: float = TIMEOUT)
 
 @contextlib.contextmanager
 def deploy(file_limit: int | None = None, has_spares: bool = False) -> Iterator[Deployment]:
-    """The members wait for `lockctl init`. Their data is in memory, so a busy disk cannot end a lease."""
+    """The members wait for `lockctl init`. Their data is in memory, so a busy disk cannot make a lease expire."""
     with tempfile.TemporaryDirectory(dir="/run") as directory, contextlib.ExitStack() as stack:
         deployment = Deployment(Path(directory), stack, file_limit, has_spares)
         try:

@@ -1,5 +1,5 @@
-// Holds locks, each with a client of its own. The arguments are a prefix and the number of locks.
-// For each line of its input, it prints how many of them are lost, and how often the clients have dialled.
+// Holds locks, with a separate client for each. The arguments are a prefix and the number of locks. For each input
+// line, it prints how many locks have been lost and how many times the clients have dialled.
 package main
 
 import (
@@ -17,7 +17,7 @@ import (
 	plumeria "example.org/plumeria/clients/go"
 )
 
-// Number of addresses in the namespace of the clients. A balancer can choose a member by them.
+// Number of addresses in the client namespace. A balancer can use them to pick a member.
 const hosts = 30
 
 func main() {
@@ -47,7 +47,7 @@ func main() {
 	forEach(count, func(i int) { _ = clients[i].Close() })
 }
 
-// forEach does the work of each host in a goroutine of its own.
+// forEach runs each host's work in its own goroutine.
 func forEach(count int, work func(int)) {
 	var all sync.WaitGroup
 	for host := range hosts {

@@ -9,14 +9,14 @@ from pathlib import Path
 import builds
 from deployment import Deployment, ask
 
-# The program holders.go, which has many clients.
+# The binary built from holders.go, which runs many clients.
 GO_HOLDERS = builds.PROGRAMS / "holders"
-# These libraries have one client each, in their driver of the conformance suite.
+# These libraries each run a single client, using their conformance driver.
 DRIVEN = [language for language in builds.LANGUAGES if language != "go"]
 GO_CLIENTS = 12
-# Two for each client, and what the process needs for itself.
+# Two per client, plus what the process itself needs.
 GO_FILE_LIMIT = 2 * GO_CLIENTS + 6
-# A process with one client has room for this many connections, which is just what it takes to reach every member.
+# A single-client process has room for this many connections, which is just enough to reach every member.
 CONNECTIONS_IN_LIMIT = 3
 LEASE_MS = 15000
 # Java starts slowly on a busy machine.
@@ -31,10 +31,11 @@ def build(checkout: Path) -> None:
         source = Path(__file__).with_name("holders.go")
         subprocess.run(["go", "build", "-o", GO_HOLDERS, source], cwd=checkout / "clients/go", check=True)
     if (java := builds.DRIVERS / "java").exists():
-        # Applications have their classes in an archive. From a directory, each class would need a free descriptor.
+        # Real applications load their classes from an archive. From a directory, loading each class would need a free
+        # file descriptor.
         classes = f"{java}-files"
         archive = shutil.make_archive(classes, "zip", classes)
-        # Java names a file in /tmp after its process ID, which is not unique among the namespaces of the workers.
+        # Java names a file in /tmp after its process ID, which is not unique across the workers' namespaces.
         java.write_text(java.read_text().replace(f"-cp {classes}", f"-XX:-UsePerfData -cp {archive}"))
 
 
@@ -42,7 +43,7 @@ class Holders:
     def __init__(self, deployment: Deployment, endpoints: str, has_few_files: bool) -> None:
         self.deployment, self.has_few_files = deployment, has_few_files
         self.variables = deployment.variables(0) | {"LOCK_ENDPOINTS": endpoints}
-        # The processes with one client, by their library.
+        # The single-client processes, by library.
         self.single: dict[str, list[subprocess.Popen[str]]] = {library: [] for library in [*DRIVEN, "lockctl"]}
 
     @staticmethod
@@ -56,7 +57,7 @@ class Holders:
     def start_libraries(self) -> None:
         for library in DRIVEN:
             self.start(library, library)
-        # Go's clients start last, or their spare connections could leave no room for the other holders.
+        # The Go clients start last, because their spare connections could otherwise crowd out the other holders.
         limit = ["prlimit", f"--nofile={GO_FILE_LIMIT}"] if self.has_few_files else []
         self.go = self.deployment.client("go", self.variables, *limit, str(GO_HOLDERS), "go", str(GO_CLIENTS))
         assert ask(self.go).startswith("0 "), f"Go has failed before the fault: {self.deployment.log('go')}"

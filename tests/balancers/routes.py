@@ -1,4 +1,4 @@
-"""Changes to the network of a deployment, all of which are undone when the deployment ends."""
+"""Changes to a deployment's network, all of which are undone when the deployment is torn down."""
 
 import contextlib
 from collections.abc import Iterator
@@ -31,9 +31,9 @@ def only_through(deployment: Deployment, member: int | None) -> Iterator[None]:
 
 
 class Firewall:
-    """A firewall between the balancers and the members. It must exist before their connections do.
+    """A firewall between the balancers and the members. It must be set up before they connect.
 
-    It tells the connections that it has forgotten from newer ones by the range of their source ports.
+    It uses source port ranges to distinguish the connections it has forgotten from newer ones.
     """
 
     def __init__(self, deployment: Deployment) -> None:
@@ -52,7 +52,7 @@ class Firewall:
         self.deployment.run("sh", "-ec", f"echo {ports[0]} {ports[1]} > {PORT_RANGE}")
 
     def drop(self, ip: str, device: str, packets: str) -> None:
-        # A route of the type `blackhole` would report an error to the sender.
+        # A `blackhole` route would report an error to the sender.
         script = f"""
             {ip} neighbour replace 10.0.0.253 dev {device} lladdr {NOWHERE}
             {ip} route replace default via 10.0.0.253 table 100

@@ -1,7 +1,7 @@
 """No holder behind a load balancer loses its lock when a member hangs, dies or is cut off from the other members.
 
 The tests share one cluster with `forward-spares` and one without, and each fault hits all balancers at once. The
-holders have TLS and the default lease.
+holders use TLS and the default lease.
 """
 
 import argparse
@@ -20,9 +20,9 @@ from holders import GO_HOLDERS
 from launcher import TIMEOUT, until
 
 FAULTS = [f"{role}-{kind}" for role in ("primary", "backup") for kind in ("hangs", "dies", "cut")]
-# It outlasts the lease, so a holder that has its lock afterwards has renewed during the fault.
+# Longer than the lease, so a holder that still has its lock afterwards must have renewed during the fault.
 FAULT_S = 18
-# The clients have all their connections when none has dialled for this long.
+# The clients count as fully connected once none has dialled for this long.
 QUIET_S = 5
 # With spare connections, a failover may need this many dials per holder, because a few do not find every
 # member behind a random balancer.
@@ -33,7 +33,7 @@ STICKY = {"source", "leastconn"}
 
 @contextlib.contextmanager
 def failed(deployment: Deployment, member: int, kind: str) -> Iterator[None]:
-    """The fault also ends after a failed test, because the next test uses the same cluster."""
+    """The fault is cleared even if the test fails, because the next test uses the same cluster."""
     process = deployment.members[member]
     if kind == "hangs":
         process.send_signal(signal.SIGSTOP)
@@ -57,7 +57,7 @@ def failed(deployment: Deployment, member: int, kind: str) -> Iterator[None]:
 
 
 class Holders:
-    """The clients behind one balancer. Each fault has new ones, because the old ones avoid the failed member."""
+    """The clients behind one balancer. Each fault starts new ones, because the old ones avoid the failed member."""
 
     def __init__(self, deployment: Deployment, name: str, port: int, options: argparse.Namespace) -> None:
         self.deployment, self.name, self.variables = deployment, name, deployment.variables(port)
@@ -71,11 +71,11 @@ class Holders:
         return self.deployment.client(lock, self.variables, "lockctl", "run", lock, "--", "cat")
 
     def dials(self) -> int:
-        """All dials of the holders in Go."""
+        """The total number of dials by the Go holders."""
         return int(ask(self.holders).split()[1])
 
     def end(self) -> tuple[int, int, int]:
-        """Returns the lost locks in Go, those of `lockctl`, and the exit status of a new run."""
+        """Returns the locks lost by the Go clients, those lost by `lockctl`, and the exit status of a new run."""
         lost, new = int(ask(self.holders).split()[0]), self.run("new")
         for process in [*self.runs, new, self.holders]:
             process.communicate(timeout=TIMEOUT)
@@ -147,7 +147,7 @@ def through_haproxy_without_a_ready_member(deployment: Deployment) -> str:
     return f"--endpoints={FRONT}:{PORTS[METHODS[-1]]}"
 
 
-# This test is the last of its cluster, because it leaves two members dead.
+# This test must run last on its cluster, because it leaves two members dead.
 def test_the_status_through_a_balancer_names_a_lost_majority(deployment: Deployment) -> None:
     deployment.primary()
     for member in (1, 2):

@@ -1,4 +1,4 @@
-"""Members and clients name a load balancer with a wrong configuration, and a certificate that expires in use."""
+"""Members and clients report a misconfigured load balancer, and a certificate that expires while in use."""
 
 import contextlib
 import http.client
@@ -17,8 +17,8 @@ from balancers import start_haproxy, states
 from deployment import FRONT, VARIABLES, Deployment, ask, deploy, need_programs
 from launcher import TIMEOUT, until
 
-# The options of HAProxy's `bind`, those of its `server`, and a part of the client's error. Port 7300 belongs to a
-# member without TLS.
+# HAProxy's `bind` options, its `server` options, and part of the client's error. Port 7300 belongs to a member without
+# TLS.
 MISTAKES = {
     "proxy-1": ("", "{backup}:7121 send-proxy", "PROXY protocol"),
     "proxy-2": ("", "{backup}:7121 send-proxy-v2", "PROXY protocol"),
@@ -35,7 +35,7 @@ MISTAKES = {
 FIRST_PORT = 7201
 GOOD_PORT = 7121
 ATTEMPTS = 20
-# All clients must start in this time.
+# All clients must start within this time.
 VALIDITY_S = 20
 HELLO = b"PLUMERIA\1\0\2" + bytes(40)
 # Offset of the byte that is 0 if the member accepts the connection.
@@ -76,7 +76,7 @@ def start_client(deployment: Deployment, program: Path, variables: dict[str, str
 
 
 def complaints(deployment: Deployment, program: Path, client: subprocess.Popen[str], part: str) -> str:
-    """Asks for a lock until the answers or the log contain `part`. On a busy host, the first dials can time out."""
+    """Requests a lock until the replies or the log contain `part`. On a busy host, the first dials can time out."""
     said = ""
     for number in range(1, ATTEMPTS + 1):
         said += ask(client, f"acquire {number} a exclusive 5000", seconds=1)
@@ -100,7 +100,7 @@ def deployment() -> Iterator[Deployment]:
 
 @pytest.fixture(autouse=True)
 def backup(deployment: Deployment) -> int:
-    """Starts the balancer. Returns the member behind its wrong configurations."""
+    """Starts the balancer. Returns the member that its faulty configurations point to."""
     backup = deployment.primary() % 3 + 1
     start_balancer(deployment, backup)
     return backup
@@ -144,7 +144,7 @@ def test_one_identity_leaves_forwarded_connections_to_others(deployment: Deploym
 
 
 def expiring_credentials(deployment: Deployment, end: float) -> str:
-    """The key has the format SEC 1, which Java reads only after `lockctl credentials` has converted it."""
+    """The key is in SEC 1 format, which Java can read only after `lockctl credentials` has converted it."""
     (deployment.directory / "ca.conf").write_text(AUTHORITY)
     script = f"""
         touch index; openssl ecparam -name prime256v1 -genkey -out short.key

@@ -1,7 +1,7 @@
-"""Spare connections cost no lock and stop no job in situations that a client with one connection would survive.
+"""In any situation that a single-connection client would survive, spare connections never lose a lock or stop a job.
 
-Each run has a cluster of its own, and holders in every library and under `lockctl run`. With debug binaries, allow
-at most two runs for each idle core in `-n`, because an overloaded cluster loses locks for other reasons.
+Each run has its own cluster, with holders in every library and under `lockctl run`. With debug binaries, set `-n` to at
+most two runs per idle core, because an overloaded cluster loses locks for other reasons.
 """
 
 import os
@@ -16,12 +16,12 @@ import routes
 from deployment import FRONT, HOSTS, MEMBERS, Deployment, deploy, need_programs
 from holders import Holders
 
-# A route is "direct" or a balancer. With "+spares", the members have `forward-spares`.
+# A route is "direct" or a balancer. With "+spares", the members run with `forward-spares`.
 DEFAULT = ["haproxy", "nginx"]
 WITH_SPARES = ["haproxy+spares", "nginx+spares"]
 # After this time, the clients have opened all spare connections that they are going to open.
 SETTLE_S = 8
-# It outlasts the lease, so a holder that has its lock afterwards has renewed since the fault.
+# Longer than the lease, so a holder that still has its lock afterwards must have renewed since the fault.
 FAULT_S = 17
 # The clients get this long to follow each new primary. All replacements together still take less than a lease.
 REPLACEMENT_PAUSE_S = 2
@@ -31,7 +31,7 @@ JOBS = 3
 class Situation:
     def __init__(self, deployment: Deployment, route: str, report: Callable[[str], None]) -> None:
         self.deployment, self.program, self.report = deployment, route.removesuffix("+spares"), report
-        # What has gone wrong, apart from lost locks.
+        # Anything that went wrong, other than lost locks.
         self.problems: list[str] = []
         self.ports: list[int] = []
 
@@ -125,7 +125,7 @@ def test_firewall_forgets_connections(deployment: Deployment, situation: Situati
 
 @pytest.mark.parametrize("route", ["direct", *WITH_SPARES])
 def test_replaced_backup_keeps_running(deployment: Deployment, situation: Situation) -> None:
-    # The balancer has the successor's host from the start, and keeps the old one.
+    # The balancer lists the successor's host from the start, and keeps the old one.
     situation.start(hosts=HOSTS[:4])
     backup = after(deployment.primary())
     deployment.set_cut(backup, True)

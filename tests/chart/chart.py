@@ -1,4 +1,4 @@
-"""Renders the chart with `helm template`, which contacts no cluster."""
+"""Renders the chart with `helm template`, which does not contact a cluster."""
 
 import json
 import os
@@ -22,7 +22,7 @@ class Refused(Exception):
 
 
 def scratch():
-    """A temporary directory on a disk, because a member refuses a data directory in memory."""
+    """A temporary directory on disk, because a member rejects an in-memory data directory."""
     return tempfile.TemporaryDirectory(dir=cache("chart"))
 
 
@@ -57,7 +57,7 @@ def render(values=None, release="plumeria", chart=CHART, version="1.28.0"):
 
 
 def install(values=None, release="plumeria", installed=None):
-    """Returns the objects and the notes of an installation into a namespace that has the objects `installed`.
+    """Returns the objects and notes from installing into a namespace that already contains the `installed` objects.
 
     `helm template` neither looks up objects nor prints notes. So this renders a copy of the chart, in which
     `lookup` reads the values, and the notes are an object.

@@ -20,7 +20,7 @@ def helm():
 
 @pytest.fixture(scope="session")
 def private_network(tmp_path_factory):
-    """Lets members have the chart's ports and host names. Returns the file that is their /etc/hosts."""
+    """Lets members use the chart's ports and host names. Returns the file that serves as their /etc/hosts."""
     workers.need_namespaces()
     if not shutil.which("ip"):
         pytest.skip("no ip")

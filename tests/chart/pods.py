@@ -21,7 +21,7 @@ PATH = os.environ["PATH"]
 
 
 def get(url, headers=None, context=None):
-    """Returns the status and the body of the answer, or 0 and the error."""
+    """Returns the response's status and body, or 0 and the error."""
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context))
     try:
         with opener.open(urllib.request.Request(url, headers=headers or {}), timeout=30) as answer:
@@ -60,7 +60,7 @@ class Namespace:
         return result
 
     def follow(self, notes):
-        """Executes the commands of the chart's notes, and returns the variables for clients."""
+        """Runs the commands in the chart's notes, and returns the client variables."""
         for line in map(str.strip, notes.splitlines()):
             if line.startswith("lock-server "):
                 self.run(line)
@@ -102,7 +102,7 @@ class Namespace:
         return self.addresses[pod]
 
     def pods(self, objects):
-        """Returns the workload and the number of each pod, by its name."""
+        """Returns each pod's workload and number, keyed by pod name."""
         pods = {}
         for it in objects.values():
             if it["kind"] == "StatefulSet":
@@ -167,7 +167,7 @@ class Namespace:
         del self.processes[pod]
 
     def start_missing(self, objects):
-        """Starts the pods that do not run."""
+        """Starts the pods that are not running."""
         for it in objects.values():
             if it["kind"] == "Certificate" and it["spec"]["secretName"] not in self.secrets:
                 self.issue(it["spec"])
@@ -183,12 +183,12 @@ class Namespace:
         self.apply(objects)
 
     def apply(self, objects):
-        """Starts the pods that do not run, and waits until all pass their probes."""
+        """Starts the pods that are not running, and waits until all pass their probes."""
         self.start_missing(objects)
         self.wait_until(lambda: all(get(url)[0] == 200 for pod in self.processes for url in self.probes[pod]))
 
     def roll(self, objects):
-        """Replaces one pod after the other, as a rolling update does."""
+        """Replaces the pods one at a time, like a rolling update."""
         self.apply(objects)
         for pod in reversed(self.pods(objects)):
             self.stop(pod)

@@ -1,4 +1,4 @@
-"""The objects that the chart renders, and the values that it refuses."""
+"""The objects that the chart renders, and the values that it rejects."""
 
 import json
 import re
@@ -42,7 +42,7 @@ EVERYTHING = {
 
 
 def valid(values, release="plumeria"):
-    """Renders the chart, and checks all objects except custom resources against the schemas of Kubernetes."""
+    """Renders the chart, and validates all objects except custom resources against the Kubernetes schemas."""
     objects = render(values, release)
     for it in objects.values():
         if it["kind"] not in ("Certificate", "PodMonitor", "PrometheusRule"):

@@ -13,12 +13,12 @@ from launcher import Members, until
 
 # Longest wait for something that must happen, in seconds.
 DEADLINE = 30.0
-# Each cluster has a random loopback address, so no other program uses its port.
+# Each cluster uses a random loopback address, so no other process can be using its port.
 PORT = 9101
 
 
 def environment() -> dict[str, str]:
-    """The variables of this process, without those that configure a client or a member."""
+    """This process's environment, minus the variables that configure a client or a member."""
     return {k: v for k, v in os.environ.items() if not k.startswith("LOCK_")}
 
 
@@ -29,7 +29,7 @@ def wait_until(
 
 
 class Cluster(Members):
-    # If set, clients use the forwarding port of a witness beside two replicas.
+    # If set, the cluster has two replicas and a witness, and clients use the witness's forwarding port.
     has_one_address = False
 
     def __init__(self, directory: Path, replicas: int = 1) -> None:
@@ -52,7 +52,7 @@ class Cluster(Members):
         return self
 
     def primary(self) -> int:
-        """Waits until all members serve, and returns the id of the primary."""
+        """Waits until all members are up, and returns the primary's id."""
         wait_until("all members", lambda: "3 of 3" in self._run("status").stdout)
         members = self._json("status")["members"]
         return next(int(it["id"]) for it in members if it["role"] == "primary")
@@ -63,7 +63,7 @@ class Cluster(Members):
         assert result.returncode == 0, result.stderr
 
     def evict(self, pid: int, *flags: str) -> None:
-        """Ends the session of this process."""
+        """Evicts the session of this process."""
         sessions = self._json("sessions", "--all")
         numbers = [str(it["session"]) for it in sessions if it["pid"] == pid]
         result = self._run("end-session", *flags, *numbers)
@@ -92,7 +92,7 @@ class Cluster(Members):
         return [s for s in self._json("sessions") if "lockctl" not in s["client"]]
 
     def ops(self) -> int:
-        """The number of ops so far. An acquire and a release that are not cached take one each."""
+        """The number of ops so far. An uncached acquire or release takes one op."""
         members = self._json("status")["members"]
         return max(int(member["applied_op"] or 0) for member in members)
 

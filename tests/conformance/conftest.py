@@ -9,7 +9,7 @@ import stage as stages
 import workers
 from cluster import Cluster
 
-# It is a measurement, which runs only if the command line names its file.
+# This is a measurement, so it runs only when its file is listed on the command line.
 collect_ignore = ["test_kills.py"]
 
 
@@ -47,5 +47,5 @@ def stage(request):
         driver = Path(request.param).absolute()
     with stages.stage(str(driver)) as made:
         yield made
-        # pytest shows this only for a test that has failed.
+        # pytest shows this only if the test fails.
         print(made.client_logs())

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from cluster import DEADLINE, environment
 
-# A call that has no answer after this time counts as waiting, in seconds.
+# A call that is still unanswered after this many seconds counts as waiting.
 MOMENT = 0.3
 _ids = itertools.count(1)
 
@@ -18,8 +18,9 @@ _ids = itertools.count(1)
 class Driver:
     """One process with one client.
 
-    No thread reads ahead. So `has_answered` sees each line that the process has written
-    before the call, and a scenario can check the order of events in two processes.
+    No thread reads ahead, so `has_answered` sees every line that the process wrote
+    before the call. This lets a scenario check the order of events across two
+    processes.
     """
 
     def __init__(self, command: list[str], log: Path, variables: dict[str, str]):
@@ -45,7 +46,7 @@ class Driver:
         return key
 
     def answer(self, key: int) -> list[str]:
-        """Waits for the next line with this id, and returns its other words."""
+        """Waits for the next line with this id, and returns its remaining words."""
         deadline = time.monotonic() + DEADLINE
         while not self._answers[key]:
             has_read = self._read(max(0.0, deadline - time.monotonic()))
@@ -61,13 +62,13 @@ class Driver:
         return self.answer(self.send(verb, *words, key=key))
 
     def expect(self, key: int, word: str) -> list[str]:
-        """Checks the first word of the next answer, and returns the others."""
+        """Checks the first word of the next answer, and returns the rest."""
         answer = self.answer(key)
         assert answer[0] == word, f"expected {word}, got {' '.join(answer)}"
         return answer[1:]
 
     def acquire(self, name: str) -> tuple[int, int]:
-        """Returns the id and the token of an exclusive use."""
+        """Returns the id and token of an exclusive acquisition."""
         key = self.send("acquire", name, "exclusive", -1)
         return key, int(self.expect(key, "granted")[0])
 
@@ -75,13 +76,13 @@ class Driver:
         self.expect(self.send("release", key=key), "released")
 
     def take(self, verb: str, *words: object) -> int:
-        """Begins any use, and returns its id."""
+        """Starts an acquisition of any kind, and returns its id."""
         key = self.send(verb, *words)
         self.expect(key, "granted")
         return key
 
     def can_take(self, verb: str, *words: object) -> bool:
-        """Begins and ends a use. Returns False if the name is in use."""
+        """Acquires and then releases. Returns False if the name is in use."""
         key = self.send(verb, *words)
         if (answer := self.answer(key)) == ["timeout"]:
             return False
@@ -101,7 +102,9 @@ class Driver:
             assert not self.has_answered(key), self.answer(key)
 
     def pass_on(self, held: list[int], waiter: Driver, keys: list[int]) -> None:
-        """Checks that the waits end with a grant, and only after these valid uses."""
+        """Checks that the waiters are granted, but only after these valid guards are
+        released.
+        """
         waiter.check_waits(*keys)
         for key in held:
             self.finish(key)
@@ -117,7 +120,7 @@ class Driver:
         return int(self.expect(self.send("valid", key=key), "valid")[0]) > 0
 
     def state(self) -> tuple[str, int]:
-        """Returns the state and the number of notices of a lost session."""
+        """Returns the state and the number of session-lost notifications."""
         word, losses = self.expect(self.send("state"), "state")
         return word, int(losses)
 
@@ -130,8 +133,8 @@ class Driver:
     def sockets(self) -> list[str]:
         """The inodes of its TCP sockets.
 
-        A build with the features of the whole workspace also has tokio's socket pair
-        for signals. tests/suites/layering.rs checks that the packages do not.
+        A build with the whole workspace's features also has tokio's socket pair for
+        signals. tests/suites/layering.rs checks that the packages do not.
         """
         process = Path(f"/proc/{self.process.pid}")
         targets = [os.path.realpath(entry) for entry in (process / "fd").iterdir()]
@@ -157,7 +160,7 @@ class Driver:
 
 
 def kinds(answer: list[str]) -> set[str]:
-    """What the error in an answer matches. `in-use` stands for the answer `timeout`."""
+    """The kinds that an answer's error matches. `timeout` maps to `in-use`."""
     if answer[0] == "timeout":
         return {"in-use"}
     assert answer[0] == "lost", f"expected an error, got {' '.join(answer)}"

@@ -1,4 +1,4 @@
-"""A network between one client and a cluster, which counts and disturbs connections."""
+"""A network between one client and a cluster that counts and disrupts connections."""
 
 import contextlib
 import ctypes
@@ -21,17 +21,17 @@ BALANCER_PORT = 9300
 SO_ATTACH_FILTER = 26
 # The only instruction of a socket filter that discards every packet.
 DISCARD = ctypes.create_string_buffer(struct.pack("HBBI", 6, 0, 0, 0))
-# Positions in a welcome.
+# Offsets within a welcome message.
 WELCOME_CODE, WELCOME_MEMBER = 10, 27
 
 
 class Flow:
-    """One connection of the client."""
+    """A single client connection."""
 
     def __init__(self, member: int, client: socket.socket) -> None:
         self.member = member
         self.client = client
-        # The member that has welcomed the client. Another one may forward to it.
+        # The member that welcomed the client, possibly through another member that forwards to it.
         self.welcomed_by: int | None = None
         self.is_dropped = False
         ends = client.getpeername(), client.getsockname()
@@ -65,11 +65,11 @@ class Flow:
 
 
 class Network:
-    """The client takes `addresses` for the members' own, because answers are rewritten."""
+    """Replies are rewritten, so the client believes that `addresses` are the members' own."""
 
     def __init__(self, members: Members) -> None:
         self.flows: list[Flow] = []
-        # Delay of everything that the members send.
+        # Delay applied to everything that the members send.
         self.delay_s = 0.0
         self.addresses: dict[int, str] = {}
         # The dropped connections that were still open when the client dialled their
@@ -84,7 +84,7 @@ class Network:
             self.addresses[member] = self._listen(port, itertools.repeat(member), 0)
 
     def balancer(self, targets: Iterator[int]) -> str:
-        """An address that leads to the forwarding ports of these members in turn."""
+        """An address that routes to these members' forwarding ports in turn."""
         return self._listen(BALANCER_PORT, targets, FORWARDING_OFFSET)
 
     def close(self) -> None:

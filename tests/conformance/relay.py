@@ -1,4 +1,4 @@
-"""A relay between one client and its member, which counts calls and loses notices."""
+"""A relay between one client and its member that counts calls and drops notices."""
 
 import contextlib
 import itertools
@@ -11,19 +11,19 @@ from functools import partial
 
 from cluster import PORT
 
-# Numbers of calls.
+# Call numbers.
 SUBMIT, RENEW, RENEW_WAITS, LIST_WAITS, FETCH_MAIL = 1, 25, 27, 38, 40
 READ_LOCKS, ATTACH, BEGIN_RUN, AUXILIARY = 15, 24, 28, 100
 OPENS = (0, 9)
 HELLO_BYTES = 51
-# Length of a welcome that accepts.
+# Length of a welcome that accepts the connection.
 WELCOME_BYTES = 41
-# They have as many digits as the port of a member.
+# These have the same number of digits as a member's port.
 _ports = itertools.count(PORT + 1)
 
 
 def call_of(request: bytes) -> int | None:
-    """The number of the call in the body of a request, or None for a cancel."""
+    """The call number in a request body, or None for a cancellation."""
 
     def skip_numbers(count: int, at: int) -> int:
         for _ in range(count):
@@ -44,23 +44,23 @@ class Relay:
         self._listener = socket.create_server((host, next(_ports)))
         self.address = f"{host}:{self._listener.getsockname()[1]}"
         self.answers: Counter[int] = Counter()
-        # Delay of each answer to a submission.
+        # Delay applied to each reply to a submission.
         self.delay_s = 0.0
-        # Takes the body of each frame of the client.
+        # Applied to the body of each frame that the client sends.
         self.change_call: Callable[[bytes], bytes] = lambda body: body
         # While this is set, the client's calls wait. They must not be dropped, because
         # clients rely on TCP never to deliver a call without the ones before it.
         self.stalls_calls = False
-        # Whether the connection ends in place of the next call. This happens once.
+        # Whether to close the connection instead of forwarding the next call. This happens only once.
         self.resets_at_next_call = False
-        # Whether the connection ends in place of an answer to the call of this number.
+        # Whether to close the connection instead of forwarding the reply to a call with this number.
         self.is_cut_at: Callable[[int], bool] = lambda _: False
-        # Numbers of the connections, from 1, whose calls do not reach the member.
+        # The connections, numbered from 1, whose calls never reach the member.
         self.drops_calls_of: set[int] = set()
-        # If set, it gets a function that sends each `held_call`, which is held back.
+        # If set, each `held_call` is held back, and this receives a function that sends it.
         self.holds_back: Callable[[Callable[[], None]], None] | None = None
         self.held_call = SUBMIT
-        # Whether the member gets each hello only once a call has followed it.
+        # Whether each hello is held back from the member until a call follows it.
         self.welcomes_after_first_call = False
         # For each connection, the number of earlier ones that were still open.
         self.open_at_accept: list[int] = []
@@ -111,7 +111,7 @@ class Relay:
         with contextlib.suppress(OSError), client, member, member.makefile("rb") as got:
             client.sendall(got.read(WELCOME_BYTES))
             while body := got.read(int.from_bytes(got.read(4), "big")):
-                # The number of the call follows the id and one further byte.
+                # The call number comes after the id and one more byte.
                 at = next(i for i, byte in enumerate(body) if byte < 0x80) + 2
                 self.answers[body[at]] += 1
                 if self.is_cut_at(body[at]):
@@ -120,7 +120,7 @@ class Relay:
                     time.sleep(self.delay_s)
                 if body[at] == FETCH_MAIL:
                     body = body[: at + 1] + b"\0\0\0"
-                # A client that learned the member's address could avoid the relay.
+                # A client that learned the member's address could bypass the relay.
                 body = body.replace(self._member_address, self.address.encode())
                 client.sendall(len(body).to_bytes(4, "big") + body)
             client.shutdown(socket.SHUT_RDWR)

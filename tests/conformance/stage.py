@@ -11,9 +11,9 @@ from cluster import Cluster
 from driver import Driver
 from relay import Relay
 
-# It outlasts each wait of a scenario. So a lock that becomes free was released.
+# Longer than any wait in a scenario, so a lock that becomes free must have been released.
 LONG_LEASE_MS = 120_000
-# For scenarios that wait for the end of a lease.
+# For scenarios that wait for a lease to expire.
 SHORT_LEASE_MS = 3_000
 
 

@@ -1,4 +1,4 @@
-"""Scenarios in which a block outlives its lease or fails."""
+"""Scenarios in which a critical section outlives its lease or fails."""
 
 import signal
 
@@ -8,7 +8,7 @@ from stage import SHORT_LEASE_MS, Stage
 
 
 class Block:
-    """A running block under the lock `a`, in a new client."""
+    """A critical section running under lock `a`, in a new client."""
 
     def __init__(self, stage: Stage, *max_hold_ms: int, **settings: object):
         self.cluster = stage.cluster
@@ -17,7 +17,7 @@ class Block:
         self.token = int(self.client.expect(self.key, "granted")[0])
 
     def lose_lease(self) -> Block:
-        """The cluster hangs for a lease. Its time stands still, so the session lasts."""
+        """The cluster hangs for one lease. Service time stops meanwhile, so the session survives."""
         witness, _ = self.client.acquire("witness")
         self.cluster.pause()
         wait_until("the lease ends", lambda: not self.client.is_valid(witness))

@@ -19,12 +19,14 @@ from network import WELCOME_CODE, Flow, Network
 from stage import Stage
 from test_hangs import page, three_members
 
-# With this lease, a connection is silent after 5 s, and no renewal is due meanwhile.
+# With this lease, a connection counts as silent after 5 s, and no renewal is due in the
+# meantime.
 LEASE_MS = 600_000
 SILENCE_S = 5
 # A client opens its spare connections after this time.
 SPARES_S = 3
-# The most dials with which a client looks for one member behind a single address.
+# The maximum number of dials that a client makes to find one member behind a single
+# address.
 DIALS_PER_MEMBER = 8
 HELLO = b"PLUMERIA\1\0\2" + bytes(40)
 PTRACE_DETACH, PTRACE_SEIZE, PTRACE_INTERRUPT = 17, 0x4206, 0x4207

@@ -1,4 +1,4 @@
-"""The variable LOCK_CREDENTIALS."""
+"""The LOCK_CREDENTIALS variable."""
 
 import subprocess
 

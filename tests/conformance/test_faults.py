@@ -1,4 +1,4 @@
-"""Scenarios with a failover, lost messages, or a step of an operator."""
+"""Scenarios with a failover, lost messages, or an operator action."""
 
 import signal
 
@@ -15,7 +15,8 @@ def test_calls_holds_and_waits_outlast_a_killed_and_a_paused_primary(
 ) -> None:
     cluster = stage.new_cluster(replicas=3).start()
     first = cluster.primary()
-    # With this lease, only a question to another member finds a paused primary in time.
+    # With this lease, the client can detect a paused primary in time only by asking
+    # another member.
     holder = stage.client(endpoints=cluster.endpoints, lease_ms=HOUR_MS)
     # This client must learn the other addresses.
     waiter = stage.client(endpoints=cluster.addresses[first], lease_ms=HOUR_MS)

@@ -1,4 +1,4 @@
-"""Scenarios with a member that hangs. Only the client's own checks can end them in time."""
+"""Scenarios with a hung member, where only the client's own checks can resolve the hang in time."""
 
 import re
 import signal
@@ -13,9 +13,9 @@ from launcher import Members
 from network import FORWARDING_OFFSET
 from stage import Stage
 
-# Its renewals are further apart than the deadline of an answer.
+# With this lease, renewals are further apart than the deadline for a reply.
 LEASE_MS = 600_000
-# These are added to the id of a member.
+# A member's id is added to each of these.
 OWN_PORTS, METRICS_PORTS, FORWARDING_PORTS = PORT, PORT + 10, PORT + FORWARDING_OFFSET
 
 
@@ -51,7 +51,7 @@ def page(members: Members, member: int, path: str) -> str:
 
 
 def metric(members: Members, name: str) -> dict[int, float]:
-    """The value of each member. The name is a regular expression."""
+    """The metric's value on each member. The name is a regular expression."""
     pages = {member: page(members, member, "/metrics") for member in members.running}
     found = {m: re.findall(f"(?m)^{name} (.*)", text) for m, text in pages.items()}
     return {member: float(values[0]) for member, values in found.items()}
@@ -95,7 +95,7 @@ def test_c1_a_cached_lock_and_a_waiter_move_on_after_a_hang(stage: Stage) -> Non
         waiter, (held, _) = client("false"), other.acquire("c")
         waiter.use("d", 1)
         wait = waiter.send("acquire", "c", "exclusive", -1)
-        # The first renewal must have its answer.
+        # The first renewal must have been answered.
         time.sleep(1.5)
         roles = metric(members, 'plumeria_role.*"primary".')
         members.running[max(roles, key=roles.__getitem__)].send_signal(signal.SIGSTOP)

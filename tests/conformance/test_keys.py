@@ -1,4 +1,4 @@
-"""The formats of private keys that all libraries read."""
+"""The private key formats that all libraries can read."""
 
 import shutil
 import subprocess
@@ -9,7 +9,7 @@ import pytest
 from cluster import environment
 from stage import Stage
 
-# The first line of each key, and the arguments with which openssl writes it.
+# The first line of each key, and the openssl arguments that generate it.
 KEYS = {
     "pkcs1": ("RSA PRIVATE KEY", "genrsa -traditional -out pkcs1.key 2048"),
     "sec1": ("EC PRIVATE KEY", "ecparam -genkey -noout -name P-256 -out sec1.key"),

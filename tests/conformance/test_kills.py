@@ -1,4 +1,6 @@
-"""Measures how soon another process gets a lock that a killed process has used."""
+"""Measures how quickly another process can acquire a lock that a killed process was
+using.
+"""
 
 import time
 

@@ -1,4 +1,4 @@
-"""Scenarios for the listener and the warning of a long wait."""
+"""Scenarios for the listener and the long-wait warning."""
 
 import time
 
@@ -16,7 +16,7 @@ def events(client: Driver) -> list[list[str]]:
 
 
 def uses(client: Driver, count: int) -> list[list[str]]:
-    """Waits for this number of events that are no changes of the state."""
+    """Waits for this many events, not counting state changes."""
 
     def all_uses() -> list[list[str]]:
         return [event for event in events(client) if event[0] != "state"]
@@ -107,7 +107,7 @@ def test_c15_a_long_wait_is_logged_once_with_the_place_of_its_holder(
     holder.acquire("a")
     for _ in range(20):
         holder.send("acquire", "a", "exclusive", -1)
-    # The third wait is beyond the limit of one warning in 10 s.
+    # The third wait exceeds the limit of one warning per 10 s.
     for _ in range(3):
         assert kinds(candidate.ask("acquire", "a", "exclusive", 5_500)) == {"in-use"}
     for client, cause in [

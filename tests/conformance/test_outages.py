@@ -13,17 +13,17 @@ YEAR_MS = 366 * 24 * HOUR_MS
 
 
 class Holder:
-    """A client with a short lease, whose uses have an outage grace."""
+    """A client with a short lease, whose acquisitions have a grace period."""
 
     def __init__(self, stage: Stage, endpoints: str | None = None, **settings: object):
         self.client = stage.client(
             endpoints=endpoints, lease_ms=SHORT_LEASE_MS, **settings
         )
-        # The token of each use, by its id.
+        # The token of each acquisition, by id.
         self.tokens: dict[int, int] = {}
 
     def take(self, *command: object, grace_ms: int = HOUR_MS) -> int:
-        """Begins a use, and returns its id."""
+        """Starts an acquisition, and returns its id."""
         self.client.expect(self.client.send("grace", grace_ms), "set")
         key = self.client.send(*command)
         self.tokens[key] = int(self.client.expect(key, "granted")[0])
@@ -36,7 +36,7 @@ class Holder:
         return self.take("enter", name, "exclusive", -1)
 
     def witness(self) -> int:
-        """A use without the option. Its signal shows that the others are suspended."""
+        """An acquisition without a grace period. Its signal shows that the others are suspended."""
         return self.lock(f"witness/{self.client.process.pid}", grace_ms=0)
 
     def wait_for_signal(self, key: int) -> None:
@@ -51,7 +51,7 @@ class Holder:
         self.client.expect(self.client.send("confirm", key=key), "confirmed")
 
     def loss(self, key: int, *command: object) -> str:
-        """Expects a loss from this command or from the open one, and returns its text."""
+        """Expects this command, or the pending one, to report a loss, and returns the message."""
         if command:
             self.client.send(*command, key=key)
         answer = self.client.answer(key)
@@ -65,7 +65,7 @@ class Holder:
 
 
 def clients_without_session(stage: Stage, *settings: dict[str, int]) -> list[Driver]:
-    """Some drivers connect before their first command. Their sessions are ended."""
+    """Some drivers connect before their first command, so their sessions are ended first."""
     clients = [stage.client(lease_ms=15_000, **each) for each in settings]
     eager = [client for client in clients if client.state()[0] != "idle"]
     for client in eager:
@@ -112,7 +112,7 @@ def test_c6_a_call_waits_for_a_primary_as_long_as_its_user_said(stage: Stage) ->
     # A grace period does not lengthen this wait, which can be inside a fenced
     # transaction.
     sender.expect(passed, "unknown")
-    # The default connect timeout is over, and so is most of a first lease.
+    # By now the default connect timeout has passed, and so has most of a first lease.
     time.sleep(1)
     stage.cluster.resume()
 
@@ -140,7 +140,7 @@ def test_c14_the_grace_begins_anew_and_its_end_is_signalled(stage: Stage) -> Non
     asked = time.monotonic()
     [left_ms] = client.expect(client.send("valid", key=manual), "valid")
     stage.cluster.pause()
-    # The block only waits for its signal, and the driver makes no other call.
+    # The critical section only waits for its signal, and the driver makes no other call.
     client.expect(block, "left")
     assert time.monotonic() - asked > (int(left_ms) + grace_ms - 100) / 1000
     assert re.search(r"within its outage.?grace", holder.loss(longer, "confirm"), re.I)
@@ -240,7 +240,7 @@ def test_c14_a_forced_release_ends_only_its_own_suspended_guard(stage: Stage) ->
     forced["pool"] = holder.take("permit", "pool", 1, 1, -1)
     block, spared = holder.block("block"), holder.lock("spared")
 
-    # The session lasts, and the answer that ends the outage brings the notices.
+    # The session survives, and the reply that ends the outage carries the notices.
     relay.is_cut_at = lambda call: call in (RENEW, RENEW_WAITS)
     holder.wait_for_signal(witness)
     holder.start_waiting("confirm", spared, *forced.values())

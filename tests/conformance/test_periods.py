@@ -48,7 +48,8 @@ def test_calls_an_early_and_a_punctual_call_make_one_run(stage: Stage) -> None:
 def test_calls_only_the_last_tenth_of_a_short_period_waits(stage: Stage) -> None:
     client, numbers = connected(stage), itertools.count()
 
-    # A busy machine can delay a call into the last tenth, so it may take several.
+    # A busy machine can delay a call into the last tenth, so this may take several
+    # attempts.
     def runs_in_current_period() -> bool:
         boundary_ms = sleep_until_before_boundary(900, 2_000)
         answer = client.ask("once", f"job-{next(numbers)}", 2_000)
@@ -60,7 +61,8 @@ def test_calls_only_the_last_tenth_of_a_short_period_waits(stage: Stage) -> None
 def test_c7_a_close_ends_the_wait_for_a_new_period(stage: Stage) -> None:
     numbers = itertools.count()
 
-    # A busy machine can delay the close beyond the boundary, so it may take several.
+    # A busy machine can delay the close past the boundary, so this may take several
+    # attempts.
     def is_cancelled_in_time() -> bool:
         client, name = connected(stage), f"job-{next(numbers)}"
         boundary_ms = sleep_until_before_boundary(450)

@@ -26,7 +26,7 @@ def test_calls_permits_have_slots_and_do_not_overtake_a_larger_one(
     client, small = stage.client(), ("permit", "a", 3, 1, 0)
     first = client.take(*small)
     client.acquire("a")
-    # A try does not fail because of the release just before it.
+    # A try-acquire must not fail because of the release just before it.
     assert all(client.can_take("permit", "a", 3, 2, 0) for _ in range(30))
     assert client.ask(*small)[2] == "1"
     large = client.send("permit", "a", 3, 2, -1)
@@ -45,7 +45,7 @@ def test_c6_a_try_behind_a_waiting_set_of_its_client_is_in_use(stage: Stage) -> 
 
 def test_c6_a_try_revokes_a_lock_that_is_only_cached(stage: Stage) -> None:
     owner, client = stage.client(cache="true"), stage.client()
-    # A busy machine can need more than the time that a try waits.
+    # A busy machine can take longer than a try-acquire waits.
     for name in range(20):
         owner.use(f"a{name}", 1)
         if client.can_take("acquire", f"a{name}", "exclusive", 0):

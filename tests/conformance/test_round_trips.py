@@ -1,4 +1,4 @@
-"""Scenarios about what a caller waits for. They count calls, and measure no time."""
+"""Scenarios about what a caller waits for, measured in calls rather than time."""
 
 import time
 
@@ -13,7 +13,8 @@ YEAR_MS = 366 * 24 * 3600 * 1000
 def behind_relay(stage: Stage) -> tuple[Driver, Relay]:
     relay = stage.relay()
     client = stage.client(endpoints=relay.address, cache="false")
-    # An acquire that follows at once would otherwise count as one of the scenario's.
+    # Otherwise, an acquire that follows immediately would be counted as part of the
+    # scenario.
     client.acquire("other")
     return client, relay
 
@@ -64,7 +65,7 @@ def test_l35_a_job_does_not_wait_beyond_its_period(stage: Stage) -> None:
     # full wait. So the client connects first, and calls as a period starts.
     time.sleep(1 - time.time() % 1)
     assert client.ask("once", "report", 1000) == ["skipped"]
-    # A wait of 1 s has 8 looks, and one of 5 s has 15.
+    # A 1 s wait polls 8 times, and a 5 s wait polls 15 times.
     assert relay.answers[BEGIN_RUN] < 12
 
 

@@ -1,4 +1,4 @@
-"""One function for each situation. Its name has the rule of the contract."""
+"""One function per situation. Each function's name includes the contract rule that it tests."""
 
 import signal
 import time
@@ -10,9 +10,9 @@ from stage import SHORT_LEASE_MS, Stage
 
 # Longer than a default client keeps an unused lock, in seconds.
 REST = 0.6
-# A try waits about 5 s for a primary. It must not give up sooner than this.
+# A try-acquire waits about 5 s for a primary. It must not give up sooner than this.
 TRY_OUTAGE_MIN_S = 4.0
-# Each form of a wait for the name `a`, as a function of the timeout in ms.
+# Each way of waiting for the name `a`, as a function of the timeout in ms.
 WAITS = {
     "lock": lambda ms: ("acquire", "a", "exclusive", ms),
     "set": lambda ms: ("all", ms, "a", "b"),
@@ -21,10 +21,10 @@ WAITS = {
 
 
 def heat(stage: Stage, name: str) -> Driver:
-    """Returns a client that has used a lock in a loop, until it was cached.
+    """Returns a client that has acquired a lock in a loop until it was cached.
 
-    A slow machine does not reach 100 uses in a second. A lock also gets hot if its
-    users mostly wait for the cluster, so the relay delays the answers until they do.
+    A slow machine cannot reach 100 acquisitions per second. A lock also becomes hot if its callers spend most of their
+    time waiting for the cluster, so the relay delays replies until they do.
     """
     relay, uses = stage.relay(), 25
     client = stage.client(endpoints=relay.address)
@@ -43,7 +43,7 @@ def occupy(client: Driver) -> list[int]:
 
 
 def queue_up(cluster: Cluster, client: Driver) -> list[int]:
-    """Lets a set and a permit wait behind `occupy`. Returns the ids."""
+    """Queues a lock set and a permit behind `occupy`. Returns the ids."""
     keys = [client.send(*WAITS[form](-1)) for form in ("set", "permit")]
     wait_until("the set waits", lambda: cluster.waiters("a"))
     wait_until("the permit waits", lambda: cluster.waiters("a", "semaphores"))
@@ -197,7 +197,7 @@ def test_c5_a_close_waits_for_a_running_block(stage: Stage) -> None:
     calls = stage.directory / "hook"
     calls.touch()
     client, other = stage.client(hook=calls), stage.client()
-    # A driver can take long to start and connect.
+    # A driver can be slow to start and connect.
     other.use("other", 1)
     block = client.send("block", "a", 1500)
     client.expect(block, "entered")
@@ -268,7 +268,7 @@ def send_tries(client: Driver) -> dict[int, float]:
 
 
 def check_no_try_gives_up_early(client: Driver, tries: dict[int, float]) -> None:
-    """Collects the answers. Each is "in use", or "unavailable" after the full wait."""
+    """Collects the answers. Each must be "in use", or "unavailable" after the full wait."""
 
     def are_answered() -> bool:
         for key in [key for key in tries if client.has_answered(key)]:
@@ -338,7 +338,7 @@ def test_c7_readers_go_on_after_a_writer_has_given_up(stage: Stage) -> None:
     [token] = client.expect(first, "granted")
     writer.send(*WAITS["lock"](-1))
     wait_until("the revoke", lambda: not client.can_take("acquire", "a", "shared", 0))
-    # This wait spans a renewal, which must not end a revoke that is still due.
+    # This wait spans a renewal, which must not clear a revoke that is still pending.
     assert kinds(client.ask("acquire", "a", "shared", 4500)) == {"in-use"}
     writer.ask("close")
     assert client.ask("acquire", "a", "shared", -1) == ["granted", token]
@@ -400,7 +400,7 @@ def test_c9_a_closed_client_leaves_no_socket_and_no_signal_handler(
     assert kinds(client.ask(*WAITS["lock"](1000))) == {"closed"}
     wait_until(f"{client.sockets()} are closed", lambda: not client.sockets(), 10)
     client.process.terminate()
-    # A JVM has a handler of its own, which exits with the status that a shell would report.
+    # The JVM has its own handler, which exits with the status that a shell would report.
     assert client.process.wait(DEADLINE) in (-signal.SIGTERM, 128 + signal.SIGTERM)
 
 

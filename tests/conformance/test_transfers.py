@@ -9,7 +9,8 @@ from relay import AUXILIARY
 from stage import Stage
 
 HOUR_MS = 3_600_000
-# The end of a submission with one transfer or claim. The group is the request itself.
+# Matches the end of a submission that contains one transfer or claim. The group
+# captures the request itself.
 NUMBER = rb"[\x80-\xff]*[\0-\x7f]"
 TRANSFER = rb"(?s)(\x02\x01a%b\0)\x01%b\0.{16}%b\Z" % (NUMBER, NUMBER, NUMBER)
 CLAIM = rb"(?s)(\0\x01a\x01)\x01%b\x01.{16}\Z" % NUMBER
@@ -42,7 +43,7 @@ def error(client: Driver, key: int) -> str:
 
 
 def shows(text: str, ticket: str) -> bool:
-    """Whether the text has the part of the ticket that encodes the secret."""
+    """Whether the text contains the part of the ticket that encodes the secret."""
     return ticket[28:46] in text
 
 
@@ -201,7 +202,7 @@ def test_c13_a_transfer_that_the_cluster_refuses_releases_the_lock(
     stage: Stage,
 ) -> None:
     relay = stage.relay()
-    # The relay makes the time too long, by its last byte.
+    # The relay changes the last byte of the duration to make it too long.
     relay.change_call = lambda body: re.sub(
         TRANSFER, lambda it: it[0][:-1] + b"\x7f", body
     )
@@ -227,7 +228,9 @@ def test_c13_the_error_for_a_wrong_ticket_names_the_cause(stage: Stage) -> None:
 
 
 def losing_client(stage: Stage) -> Driver:
-    """Its connection ends in place of the answer to its first transfer or claim."""
+    """This client's connection is cut just before the reply to its first transfer or
+    claim.
+    """
     relay = stage.relay()
     relay.is_cut_at = lambda call: call == AUXILIARY and relay.answers[AUXILIARY] == 1
     return stage.client(endpoints=relay.address)
@@ -256,7 +259,7 @@ def test_c13_an_unknown_outcome_carries_the_ticket_but_hides_it(stage: Stage) ->
 
 
 def with_ticket(client: Driver, ticket: str, timeout_ms: int = -1) -> list[str]:
-    """Acquires and releases `a`. Returns whether the ticket has obtained it."""
+    """Acquires and releases `a`. Returns whether it was acquired through the ticket."""
     key = client.send("ticket", "a", timeout_ms, ticket)
     claimed = client.expect(key, "granted")[1:]
     client.release(key)
@@ -296,7 +299,9 @@ def test_c13_two_deliveries_with_a_ticket_get_the_lock_in_turn(stage: Stage) -> 
 def test_c13_an_acquire_repeats_its_claim_until_the_transfer_arrives(
     stage: Stage,
 ) -> None:
-    """The relay spoils the secret of the first claim, as if that had come too early."""
+    """The relay corrupts the secret of the first claim, as if that claim had arrived
+    too early.
+    """
 
     def spoil(body: bytes) -> bytes:
         if re.search(CLAIM, body) and not spoilt:

@@ -1,4 +1,4 @@
-"""Scenarios for a try-acquire that asks the holder whether it uses the lock (L45)."""
+"""Scenarios in which a try-acquire asks the holder if the lock is in use (L45)."""
 
 import signal
 import time
@@ -12,7 +12,7 @@ from stage import Stage
 
 TRIES = 40
 FORMS = {"lock": ("acquire", "a", "exclusive", 0), "set": ("all", 0, "a", "b")}
-# Pairs of tries that exclude each other and themselves.
+# Pairs of try-acquires that conflict with each other and with themselves.
 SIMULTANEOUS = {
     "locks": [FORMS["lock"], FORMS["lock"]],
     "sets": [FORMS["set"], ("all", 0, "b", "c")],
@@ -30,13 +30,13 @@ def test_c6_a_try_of_a_lock_in_use_joins_no_queue(
     holder, relay = stage.client(), stage.relay()
     client = stage.client(endpoints=relay.address)
     holder.take("acquire", "a", mode, -1)
-    # On a busy machine, an answer can take longer than the try waits for it.
+    # On a busy machine, a reply can take longer than the try-acquire waits for it.
     for _ in range(5 * TRIES):
         submissions = relay.answers[SUBMIT]
         assert not client.can_take(*FORMS[form])
         if relay.answers[SUBMIT] == submissions:
             return
-        # The cancellation of this try's request must not delay the next question.
+        # Cancelling this try-acquire's request must not delay the next query.
         time.sleep(0.1)
     raise AssertionError("each try has made a request")
 
@@ -53,7 +53,7 @@ def test_c6_only_a_real_wait_looks_up_the_holder_and_needs_no_answer(
     assert not client.can_take("enter", "a", "exclusive", 0)
     client.ask("enter", "a", "exclusive", 20)
     assert not lookups
-    # On a busy machine, the lookup's time can be over before it is sent.
+    # On a busy machine, the lookup can time out before it is sent.
     for _ in range(5):
         assert not client.can_take("enter", "a", "exclusive", 1000)
         if lookups:
@@ -68,7 +68,7 @@ def test_c6_a_try_after_a_release_succeeds(stage: Stage) -> None:
     for turn in range(TRIES):
         # Each call releases the lock, and does not wait for the cluster.
         failed += not clients[turn % 2].can_take("acquire", "a", "exclusive", 0)
-    # A busy machine can need more than the time that a try waits for a cached lock.
+    # A busy machine can take longer than a try-acquire waits for a cached lock.
     assert failed <= TRIES // 10
 
 
@@ -97,7 +97,7 @@ def start_together(stage: Stage, *commands: tuple) -> tuple[Driver, list[int]]:
 
 
 def answers_if_winners_finish(client: Driver, keys: list[int]) -> list[str]:
-    """Ends each acquisition as soon as it begins."""
+    """Releases each acquisition as soon as it succeeds."""
     answers, pending = [], set(keys)
     deadline = time.monotonic() + DEADLINE
     while pending:

@@ -19,11 +19,11 @@ import launcher
 ROOT = Path(__file__).resolve().parents[2]
 MEMBERS = (1, 2, 3)
 TEAM = "spiffe://example.org/team"
-# Names of the certificates' files.
+# Certificate file names.
 AS_TEAM, AS_OPERATOR = "spiffe_example.org_team", "operator"
 # Longest wait for a condition. A job that starts each minute is overdue after 90 s.
 TIMEOUT_S = 240
-# The times of the alerts are divided by this number, but stay longer than a failover.
+# The alerts' durations are divided by this number, but stay longer than a failover.
 SPEED_UP, SHORTEST_S = 20, 10
 
 
@@ -44,7 +44,7 @@ may = ["list", "force-release", "promote", "backup"]
 
 def shortened(alert: str) -> str:
     """Shortens the waits, windows and ages in the text of an alert."""
-    # This alert counts the views of a whole rolling restart, which takes its real time.
+    # This alert counts the views of a whole rolling restart, which cannot be sped up.
     if "PlumeriaPrimaryUnstable" in alert:
         return alert
     alert = re.sub(r"(for: |\[)(\d+)m\b", lambda it: f"{it[1]}{max(int(it[2]) * 60 // SPEED_UP, SHORTEST_S)}s", alert)
@@ -69,7 +69,7 @@ def get(address: str, path: str) -> str:
 
 
 class Setting:
-    """All files are in `directory`, and all processes end with `stack`."""
+    """All files live in `directory`, and all processes are stopped when `stack` closes."""
 
     def __init__(self, directory: Path, stack: ExitStack) -> None:
         self.directory, self.stack = directory, stack
@@ -91,7 +91,7 @@ class Setting:
         until("all members are ready", lambda: len(self.query("plumeria_ready == 1")) == len(MEMBERS))
 
     def reserve(self) -> str:
-        """An address that the system gives to no other socket, also while its server restarts."""
+        """An address that the OS will not assign to another socket, even while its server restarts."""
         holder = self.stack.enter_context(socket.socket())
         holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         holder.bind(("127.0.0.1", 0))

@@ -1,4 +1,6 @@
-"""Makes the mistakes of a new operator. Each must be refused, be harmless, or fire an alert that names its subject."""
+"""Makes the mistakes that a new operator would. Each must be rejected, be harmless, or fire an alert that identifies
+what is affected.
+"""
 
 import json
 import math
@@ -18,7 +20,7 @@ EACH_MINUTE = "run --time-zone UTC --schedule '* * * * *'"
 
 
 def fires(setting: Setting, alert: str, **subject: str) -> None:
-    """Waits for an alert with these labels. Its summary must name them, and it must link to the manual."""
+    """Waits for an alert with these labels. Its summary must mention them, and it must link to the manual."""
 
     def has_fired() -> bool:
         wanted = {"alertname": f"Plumeria{alert}", **subject}

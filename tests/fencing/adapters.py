@@ -32,7 +32,7 @@ class Target(NamedTuple):
 
 
 class OldestTarget(Target):
-    """Has the oldest version of its library that the manual names."""
+    """A target that uses the oldest library version listed in the manual."""
 
     def command(self) -> list[str]:
         return list(languages()[self.language].oldest(self.adapter))
@@ -92,8 +92,8 @@ def each_adapter() -> list[Target]:
 class Pair:
     """Two holders of one lock. The token of `new` is greater than that of `old`.
 
-    They use different lock clusters, so both locks stay valid. A check in the client
-    thus cannot hide a fault of the fence: only the database can refuse `old`.
+    They use different lock clusters, so both locks stay valid. That way a client-side
+    check cannot hide a bug in the fence: only the database can reject `old`.
     """
 
     def __init__(
@@ -135,7 +135,9 @@ class Pair:
         self.stack = None
 
     def is_blocked(self) -> bool:
-        """Whether a transaction waits for another one. In SQLite, whether it would."""
+        """Whether a transaction is waiting for another one or, in SQLite, would have
+        to.
+        """
         if self.store.dialect == "postgresql":
             return bool(self.store.run("SELECT 1 FROM pg_locks WHERE NOT granted"))
         if self.store.dialect == "mysql":

@@ -1,10 +1,10 @@
-"""Workers move money between rows of PostgreSQL, under faults.
+"""Workers move money between PostgreSQL rows while faults are injected.
 
-Only Plumeria's locks and plumeria.sql.fenced protect the rows, with default settings.
-Workers pause for longer than their lease, send writes after the end of their block, and
-are killed. Members are killed. Once, the lock cluster loses all its data and is
-replaced with `lock-server restore`. Each balance must match the recorded transfers, and
-each confirmed transfer must exist.
+The rows are protected only by Plumeria's locks and plumeria.sql.fenced, with default
+settings. Workers pause for longer than their lease, send writes after their critical
+section has ended, and get killed, as do members. At one point, the lock cluster loses
+all its data and is replaced with `lock-server restore`. Each balance must match the
+recorded transfers, and each confirmed transfer must exist.
 
 With --careless, an operator instead empties all data directories, puts back older
 copies, rolls back the version, and restores from one surviving directory, again and
@@ -34,22 +34,23 @@ from bank_worker import ACCOUNTS
 from plumeria.sql import create_table
 
 WORKERS = 6
-# Most workers that are paused at a time. Each blocks two accounts for a lease.
+# Maximum number of workers paused at once. Each blocks two accounts for one lease.
 PAUSED = 3
 OPENING_BALANCE = 1000
-# Default lease of the library, in seconds.
+# The library's default lease, in seconds.
 LEASE = 15
-# Seconds between two short faults, between two audits, and between two progress lines.
+# Intervals between short faults, audits and progress lines, in seconds.
 FAULT_INTERVAL, AUDIT_INTERVAL, PROGRESS_INTERVAL = 4, 2, 60
 MOMENTS = ("between-transactions", "before-write", "before-read", "before-commit")
 
 
 class Violation(Exception):
-    """The database does not match the transfers, a token fell, or a job ran twice."""
+    """The database and the transfers disagree, a token decreased, or a job ran twice.
+    """
 
 
 class Worker:
-    """A process of bank_worker.py."""
+    """A bank_worker.py process."""
 
     def __init__(self, bank: Bank) -> None:
         program = Path(__file__).with_name("bank_worker.py")
@@ -63,9 +64,10 @@ class Worker:
             stdout=subprocess.PIPE,
             text=True,
         )
-        # The order that it has not finished.
+        # The order that it has not finished yet.
         self.order: str | None = None
-        # While it is paused: since when, and its accounts that others have not used.
+        # While it is paused: when the pause began, and which of its accounts no one
+        # else has used yet.
         self.paused_at: float | None = None
         self.untouched: set[int] = set()
         self.confirmed_at = 0.0
@@ -167,7 +169,9 @@ class Bank:
         self.counts["killed members"] += 1
 
     def operate_carelessly(self, end: float, earlier: Path) -> None:
-        """Repeats the operator's acts until this second. Each happens at least once."""
+        """Repeats the operator's actions until this second of the run. Each happens at
+        least once.
+        """
         greatest = 0
 
         def work() -> None:
@@ -221,7 +225,9 @@ class Bank:
         servers.until(has_paused, "a paused holder")
 
     def lose_cluster(self) -> None:
-        """A paused holder of the old cluster continues after writes of the new one."""
+        """A paused holder from the old cluster resumes after the new cluster's holders
+        have written.
+        """
         self.pause_holder()
         self.say(
             "the lock cluster loses all its data, and is restored without a backup"
@@ -233,7 +239,9 @@ class Bank:
         self.counts["lost clusters"] += 1
 
     def step(self) -> int:
-        """Handles events, and continues workers. Returns the number of open pauses."""
+        """Handles events and resumes workers. Returns the number of pauses still in
+        progress.
+        """
         self.take_events()
         now = time.monotonic()
         for worker in self.workers:
@@ -288,7 +296,9 @@ class Bank:
         servers.until(all_work, "a transfer of each worker")
 
     def audit(self) -> None:
-        """One statement reads one snapshot. Right balances imply the right sum."""
+        """A single statement reads a single snapshot. If the balances are correct, so
+        is their sum.
+        """
         rows = self.db.execute(f"""
             SELECT id, balance, {OPENING_BALANCE} + COALESCE(change, 0)
             FROM accounts LEFT JOIN (
@@ -323,7 +333,7 @@ class Bank:
 def run(
     minutes: float, is_fenced: bool, earlier: Path | None = None, seed: int = 1
 ) -> bool:
-    """Returns whether the bank has kept all its rules."""
+    """Returns whether all of the bank's invariants held."""
     with servers.postgresql() as url, servers.lock_cluster(3) as locks:
         bank = Bank(url, locks, is_fenced, seed)
         try:

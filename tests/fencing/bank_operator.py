@@ -13,7 +13,7 @@ import servers
 
 
 class Operator:
-    """Acts on three members. `work` returns when clients have used the cluster."""
+    """Operates on three members. `work` returns once clients have used the cluster."""
 
     def __init__(
         self, locks: servers.LockCluster, work: Callable[[], object], seed: int = 1
@@ -57,7 +57,7 @@ class Operator:
     def recover_from_survivor(self, lags: bool, max_lease: int) -> list[str]:
         """Loses two disks, and restores from the third.
 
-        Returns the jobs that the survivor knew.
+        Returns the jobs that the survivor knew about.
         """
         self.wait_until_in_sync()
         survivor = self.dice.choice(list(self.locks.addresses))
@@ -93,7 +93,9 @@ class Operator:
         return result.stdout == "ran\n"
 
     def roll_back(self, programs: Path, members: list[int]) -> None:
-        """Runs an earlier version until it refuses or serves, and then upgrades."""
+        """Runs an earlier version until it either refuses to run or is up, and then
+        upgrades.
+        """
         self.work()
         self.locks.kill(*members)
         self.locks.start(*members, program=str(programs / "lock-server"))
@@ -107,7 +109,7 @@ class Operator:
         self.locks.start(*members)
 
     def repair(self) -> None:
-        """Starts all members. One that stops gets an empty directory."""
+        """Starts all members. Any member that exits is given an empty directory."""
         for member in self.locks.addresses.keys() - self.locks.running.keys():
             self.locks.start(member)
 
@@ -138,7 +140,7 @@ class Operator:
         return {it["id"]: it.get("applied_op") or 0 for it in status["members"]}
 
     def _copy(self, *members: int) -> None:
-        """Each copy shows one moment, like the snapshot of a volume."""
+        """Each copy captures a single point in time, like a volume snapshot."""
         for member in members:
             data, process = self.locks.data(member), self.locks.running[member]
             process.send_signal(signal.SIGSTOP)

@@ -1,7 +1,7 @@
 """A worker of bank.py. It reports events on stdout and takes orders on stdin.
 
-A transfer reads two balances and writes both, without any lock of the database. An
-order names the moment of the next transfer at which the worker stops itself.
+A transfer reads two balances and writes both, without taking any database locks. An
+order specifies the point in the next transfer at which the worker stops itself.
 """
 
 import contextlib
@@ -36,7 +36,7 @@ def report(event: str, **fields: object) -> None:
 
 
 class Connection(psycopg.Connection[Any]):
-    """Can delay a transaction after all checks of the program, as a network can."""
+    """Can delay a transaction after all application checks, as a network can."""
 
     delay: Callable[[], None] | None = None
 
@@ -58,7 +58,7 @@ class Worker:
         return Connection.connect(self.url, options=timeout)
 
     def attempt(self, accounts: list[int], order: str | None) -> bool:
-        """Tries a transfer. Returns whether it had the locks."""
+        """Attempts a transfer. Returns whether it acquired the locks."""
         names = [f"accounts/{account}" for account in accounts]
         held = None
         try:
@@ -78,7 +78,7 @@ class Worker:
             if not self.db.closed:
                 raise
         if self.db.closed:
-            # The database has ended the transaction of this worker during a pause.
+            # The database ended this worker's transaction during a pause.
             self.db = self.connect()
         return held is not None
 

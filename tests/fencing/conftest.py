@@ -1,4 +1,4 @@
-"""The recipes of the guide and the fences of all libraries, against real servers.
+"""Tests the guide's recipes and every library's fence against real servers.
 
 The tests use the servers that they find in PATH: postgres (also in
 /usr/lib/postgresql), pgbouncer, mysqld, mariadbd, valkey-server or redis-server, weed.
@@ -21,7 +21,8 @@ import stores
 from adapters import wants_all
 from holders import Holder
 
-# These files run only with their variables, or if the command line names them.
+# These files run only if their variables are set, or if they are listed on the command
+# line.
 collect_ignore = ["test_soak.py"]
 collect_ignore += [] if wants_all() else ["test_alert.py", "test_applications.py"]
 collect_ignore += [] if "OUTAGES" in os.environ else ["test_job_outages.py"]
@@ -47,7 +48,7 @@ def pytest_addoption(parser):
 
 @pytest.fixture(scope="session")
 def server():
-    """Starts each kind of server at its first use."""
+    """Starts each kind of server on first use."""
     starts = {
         "postgresql": servers.postgresql,
         "mysql": lambda: servers.mysql("mysqld"),
@@ -69,7 +70,7 @@ def server():
 
 @pytest.fixture
 def store(request, server, tmp_path):
-    """Account 7 with a balance of 100, in the kind of store that the test names."""
+    """Account 7 with a balance of 100, in the kind of store that the test asks for."""
     try:
         address = server(request.param)
     except servers.Missing as missing:
@@ -113,14 +114,15 @@ def start(store, cluster, tmp_path):
 
 @pytest.fixture
 def race(start, cluster, client):
-    """Pauses one holder until a second one has the lock. Returns both, after their end.
+    """Pauses one holder until a second one has the lock. Returns both once they have
+    exited.
 
-    With `overlap`, the second holder has read but not written when the first continues.
-    A holder that pauses before its commit blocks the other one in the store.
+    With `overlap`, the second holder has read but not yet written when the first
+    resumes. A holder that pauses before its commit blocks the other one in the store.
     """
 
     def take_lock_away():
-        """For the store, this is the same as the end of the lease, but faster."""
+        """To the store, this looks the same as an expired lease, but it is faster."""
         for holder in client.inspect("accounts/7").holders:
             token = f"--token={holder.token}"
             cluster.lockctl("force-release", "--now", token, "accounts/7")

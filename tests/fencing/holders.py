@@ -18,22 +18,22 @@ ROOT = Path(__file__).parents[2]
 PAGES = ["guides/fencing.md", "guides/fencing-stores.md", "reference/fences.md"]
 # Lease of a holder that a test pauses until another one has the lock, in seconds.
 SHORT_LEASE = 3
-# Time for which a holder must make no progress to count as blocked, in seconds.
+# How long a holder must make no progress to count as blocked, in seconds.
 BLOCKED = 1
 
 
 def block(heading, language="python"):
-    """The first sample below a heading of the pages about fencing."""
+    """The first sample under a heading in the fencing pages."""
     found = [find_samples(f"docs/{page}", language, heading) for page in PAGES]
     return next(samples[0] for samples in found if samples)
 
 
 @dataclass(frozen=True)
 class Recipe:
-    """A program that withdraws 10, and prints "done" if the store has confirmed it."""
+    """A script that withdraws 10, and prints "done" if the store confirms it."""
 
     text: str
-    # A part of the line before which a holder pauses, by the name of the pause.
+    # Maps each pause's name to a fragment of the line before which the holder pauses.
     pauses: dict
     suffix = "py"
     stop = "os.kill(os.getpid(), signal.SIGSTOP)"
@@ -115,13 +115,15 @@ class Holder:
         assert not self.has_ended(), self.output
 
     def run_as_far_as_possible(self, can_block):
-        """Waits until it has the lock, and has paused, ended, or waits in the store."""
+        """Waits until it has the lock and has either paused, exited or blocked in the
+        store.
+        """
         until(lambda: "holding" in self.output or self.has_ended(), "the lock")
         end = time.monotonic() + BLOCKED
         until(lambda: self.rests() or can_block and time.monotonic() > end, "progress")
 
     def finish(self):
-        """Lets it continue to its end. Returns whether its withdrawal was confirmed."""
+        """Lets it run to completion. Returns whether its withdrawal was confirmed."""
         deadline = time.monotonic() + TIMEOUT
         while not self.has_ended():
             assert time.monotonic() < deadline, self.output

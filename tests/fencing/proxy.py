@@ -1,11 +1,13 @@
-"""A TCP proxy that pauses a program before any statement, in any language."""
+"""A TCP proxy that can pause an application before any statement, whatever its
+language.
+"""
 
 import contextlib
 import socket
 import threading
 from collections.abc import Callable
 
-# Start of PostgreSQL's message ReadyForQuery. Its last byte is T in a transaction.
+# Start of PostgreSQL's ReadyForQuery message. Its last byte is T inside a transaction.
 READY = b"Z\0\0\0\5"
 
 
@@ -27,7 +29,9 @@ class Gate:
 
 
 class Proxy:
-    """Each round trip to the server at the loopback port `target` is a gate's step."""
+    """Each round trip to the server on loopback port `target` counts as one step for a
+    gate.
+    """
 
     def __init__(self, target: int) -> None:
         self.target = target
@@ -35,7 +39,7 @@ class Proxy:
         self.port: int = self.listener.getsockname()[1]
         self.gate = Gate()
         self.links: list[Link] = []
-        # For each round trip, whether it began inside a transaction of PostgreSQL.
+        # For each round trip, whether it began inside a PostgreSQL transaction.
         self.round_trips: list[bool] = []
         threading.Thread(target=self._accept, daemon=True).start()
 

@@ -1,4 +1,4 @@
-"""The driver of the scenarios for Python. drivers/__init__.py has its protocol."""
+"""The Python driver for the scenarios. drivers/__init__.py describes its protocol."""
 
 import asyncio
 import contextlib
@@ -25,7 +25,7 @@ URL = os.environ["DATABASE_URL"]
 PARTS = urlsplit(URL)
 IS_POOLED = "PGBOUNCER" in os.environ
 PSYCOPG = {"prepare_threshold": None} if IS_POOLED else {}
-# Arguments of a framework's connections, by dialect.
+# Connection arguments for frameworks, by dialect.
 OPTIONS: dict[str, dict[str, Any]] = {
     "postgresql": PSYCOPG,
     "mysql": {},
@@ -57,7 +57,8 @@ class Adapter:
     """A DB-API connection. Each method can be blocking or asynchronous."""
 
     db: Any
-    # What `fenced` has given the running block, if statements must use it.
+    # The object that `fenced` passed to the running block, if statements must go
+    # through it.
     tx: Any = None
 
     def __init__(self, name: str) -> None:
@@ -303,7 +304,8 @@ class Session(Core):
         session.bind = engine.execution_options(isolation_level=level)
 
     async def read(self) -> Any:
-        # The session keeps an object only while the program refers to it.
+        # The session keeps an object only while the application holds a reference to
+        # it.
         self.loaded = await done(self.db.get(self.account, 7))
         return self.loaded.balance
 
@@ -379,7 +381,7 @@ class Interpreter:
         self.client, self.strict = plumeria.Client(), plumeria.Client(strict=True)
         self.lock = contextlib.ExitStack()
         self.abandoned: list[asyncio.Task[None]] = []
-        # The garbage collector would end these tasks and cursors.
+        # The garbage collector would otherwise finalize these tasks and cursors.
         self.unfinished: list[object] = []
 
     async def serve(self) -> None:

@@ -1,4 +1,4 @@
-"""The data of the guide's recipes in each kind of store."""
+"""The data for the guide's recipes, in each kind of store."""
 
 import json
 import os

@@ -1,8 +1,8 @@
 """The alert and the dashboard for applications, in a real Prometheus.
 
-Each program gets the start of its locks' names. It loses one lock, holds another one
-for ever while five callers wait, and uses a third one every 100 ms. It serves its
-metrics at METRICS_PORT, or pushes them as the variables of OpenTelemetry say.
+Each application is given a prefix for its lock names. It loses one lock, holds another
+forever while five callers wait, and acquires a third every 100 ms. It serves its
+metrics on METRICS_PORT, or pushes them as configured by the OpenTelemetry variables.
 """
 
 import contextlib
@@ -20,7 +20,7 @@ from adapters import languages
 from holders import ROOT
 from launcher import free_ports
 
-# A test may have to build its program.
+# A test may have to build its application first.
 pytestmark = pytest.mark.timeout(1800)
 
 PANELS = json.loads((ROOT / "contrib/grafana/applications.json").read_text())
@@ -33,7 +33,7 @@ DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 class Application:
-    """One program and its own Prometheus, in which its job is "shop"."""
+    """One application with its own Prometheus, which knows it as the job "shop"."""
 
     def __init__(self, directory: Path, stack: contextlib.ExitStack, endpoints: str):
         self.directory, self.stack, self.endpoints = directory, stack, endpoints

@@ -1,4 +1,4 @@
-"""The campaign's workload must notice the absence of the fence."""
+"""The campaign's workload must detect a missing fence."""
 
 import pytest
 
@@ -7,7 +7,8 @@ import servers
 
 
 def test_without_the_fence_the_bank_loses_an_update(monkeypatch, capsys):
-    # Only pauses may cause the loss, because they need no fault of the library.
+    # Only pauses may cause the loss, because they happen without any bug in the
+    # library.
     monkeypatch.setattr(bank.Bank, "delay_write", lambda self: None)
     try:
         assert not bank.run(1, is_fenced=False)

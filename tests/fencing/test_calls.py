@@ -42,7 +42,8 @@ def the_table_is_created_once(pair: Pair) -> None:
         pair.new("reset", "create")
         refusal(pair.old, "begin", match=TOO_SMALL)
     except BaseException:
-        # The later scenarios need the table. An open transaction of the call blocks it.
+        # Later scenarios need the table, and a transaction left open by the call would
+        # block it.
         pair.close()
         create_table(pair.store.admin)
         raise
@@ -68,7 +69,7 @@ def only_postgresql_creates_the_table_of_a_tenant(pair: Pair) -> None:
         pair.old("create tenant", "create tenant")
         assert pair.store.run("SELECT seen FROM tenant.plumeria_fences") == []
     finally:
-        # An open transaction of the call would block the removal.
+        # A transaction left open by the call would block the removal.
         pair.close()
         pair.store.run("DROP SCHEMA tenant CASCADE")
 
@@ -80,7 +81,7 @@ def a_failed_creation_leaves_no_transaction(pair: Pair) -> None:
 
 def sets_and_permits_have_their_own_rows(pair: Pair) -> None:
     pair.store.run("DELETE FROM plumeria_fences")
-    # A library that puts the values into the text must escape these characters.
+    # A library that interpolates values into the SQL must escape these characters.
     name = f"{pair.name}/é'?$1%s"
     for line in (f"set {name}", f"permit {name}"):
         pair.old(line, "write 1", "end")
@@ -109,11 +110,13 @@ def a_rolled_back_test_commits_nothing(pair: Pair) -> None:
 
 
 ALL = {f"{target.language}-{target.adapter}" for target in each_adapter()}
-# Rust has one adapter, and checks.rs of its driver makes each call with it.
+# Rust has only one adapter, and its driver's checks.rs already makes every call with
+# it.
 ALL -= {"rust-sqlx"}
 SPRING = named(java="jdbc_template jpa")
 SQLALCHEMY = named(python="sqlalchemy sqlalchemy_core sqlalchemy_async")
-# Each scenario, and the adapters whose API has its call. A name can end with a server.
+# Each scenario, and the adapters whose API offers its call. An adapter name can have a
+# server suffix.
 TABLE: dict[Callable[[Pair], None], set[str]] = {
     a_later_write_refuses_the_holder: ALL,
     the_table_is_created_once: ALL,
@@ -140,7 +143,7 @@ def matrix() -> list[Target]:
     return each_adapter()
 
 
-# The first test of a language also builds its driver.
+# The first test for each language also builds its driver.
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize(
     "target, scenario",

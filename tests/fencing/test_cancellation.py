@@ -1,7 +1,8 @@
-"""A failed block of Python ends, even if the database never gets its cancellation.
+"""A failed critical section in Python exits even if the database never receives its
+cancellation.
 
-The programs with a driver run in their own processes, because a wrong cancellation
-keeps the GIL, and would also stop the proxy.
+The driver-based tests run in separate processes, because a faulty cancellation holds on
+to the GIL and would stall the proxy too.
 """
 
 import asyncio
@@ -24,18 +25,19 @@ from test_helper import Paused, on
 
 pytestmark = on("postgresql")
 
-# The first message of a connection has this code in its bytes 4 to 8.
+# A connection's first message carries this code in bytes 4 to 8.
 CANCEL_REQUEST = struct.pack("!I", 80877102)
 CLEAR = "UPDATE accounts SET balance = 0"
 ENDLESS = "SELECT 1 FROM pg_sleep(3600)"
-# For a program in the process of the test, this stands for a dropped cancellation.
+# Simulates a dropped cancellation for code that runs in the test's own process.
 STUBBORN = """CREATE FUNCTION stubborn() RETURNS int LANGUAGE plpgsql AS $$ BEGIN LOOP
     BEGIN PERFORM pg_sleep(3600); EXCEPTION WHEN query_canceled THEN NULL; END;
 END LOOP; END $$"""
 OTHERS = "FROM pg_stat_activity WHERE backend_type = 'client backend' "
 OTHERS += "AND pid <> pg_backend_pid()"
 LINES = {"copy": "copy COPY numbers FROM STDIN", "statement": f"start {ENDLESS}"}
-# The adapters that end what runs beside a failed block. All others only roll back.
+# The adapters that cancel work running alongside a failed critical section. All others
+# only roll back.
 CASES = [
     ("psycopg", "copy"),
     ("psycopg_async", "copy"),
@@ -50,7 +52,8 @@ CASES = [
 class CancellationProxy(Proxy):
     """Forwards all connections, except those that ask for a cancellation.
 
-    `fate` is "ignored" if these stay open without an answer, or else "dropped".
+    `fate` is "ignored" if those connections stay open unanswered, and "dropped"
+    otherwise.
     """
 
     def __init__(self, url, fate):
@@ -68,7 +71,7 @@ class CancellationProxy(Proxy):
     def _route(self, client):
         with contextlib.suppress(OSError):
             start = client.recv(8, socket.MSG_PEEK | socket.MSG_WAITALL)
-            # A request for encryption has 8 bytes, and comes before a cancellation too.
+            # An encryption request is 8 bytes long, and also precedes a cancellation.
             while start[:4] == struct.pack("!I", 8):
                 client.recv(8)
                 client.sendall(b"N")
@@ -127,7 +130,7 @@ def check_unanswered(store, cluster, name, command, activity, fate, **variables)
     assert store.balance() == 101
 
 
-# The first test of a version also installs it.
+# The first test for each version also installs it.
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("fate", ["ignored", "dropped"])
 @pytest.mark.parametrize("version", ["newest", "oldest"] if wants_all() else ["newest"])
@@ -167,14 +170,14 @@ async def until(condition):
 
 
 async def check_that_new_sockets_work():
-    """Together, the sockets get each descriptor that has just become free."""
+    """Between them, these sockets reuse every descriptor that was just freed."""
     loop = asyncio.get_running_loop()
     with contextlib.ExitStack() as stack:
         pairs = [[*map(stack.enter_context, socket.socketpair())] for _ in range(20)]
         ends = [end for pair in pairs for end in pair]
         for end in ends:
             end.setblocking(False)
-            # This comes after the `sock_recv` of its peer has begun to wait.
+            # This runs after the peer's `sock_recv` has started waiting.
             loop.call_later(0.3, end.send, b"x")
         received = asyncio.gather(*(loop.sock_recv(end, 1) for end in ends))
         assert await asyncio.wait_for(received, servers.TIMEOUT) == [b"x"] * len(ends)
@@ -211,7 +214,9 @@ def test_a_closed_connection_leaves_no_descriptor_in_the_event_loop(
 @pytest.mark.parametrize("can_cancel", [True, False], ids=["libpq 17", "libpq 16"])
 @pytest.mark.parametrize("kind", ["thread", "task"])
 def test_psycopg_cancels_only_with_a_timeout(store, monkeypatch, kind, can_cancel):
-    """A cancellation keeps the connection. Without one, the block shuts it down."""
+    """A cancellation keeps the connection open. Without one, the critical section shuts
+    it down.
+    """
     if not can_cancel:
         monkeypatch.setattr(psycopg.capabilities, "has_cancel_safe", lambda: False)
 
@@ -247,7 +252,7 @@ def test_psycopg_cancels_only_with_a_timeout(store, monkeypatch, kind, can_cance
 
 
 def test_a_copy_without_the_connections_lock_commits_nothing(store):
-    """The oldest psycopg runs a COPY like this, and then refuses the rollback."""
+    """The oldest psycopg runs a COPY like this, and then refuses to roll back."""
     db = store.connect()
     with pytest.raises(ZeroDivisionError), fenced(db, Paused(33)):
         db.execute(CLEAR)

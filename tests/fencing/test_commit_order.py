@@ -1,4 +1,4 @@
-"""Transactions of Django and SQLAlchemy that commit after the release of their lock."""
+"""Django and SQLAlchemy transactions that commit after their lock is released."""
 
 import asyncio
 import contextlib

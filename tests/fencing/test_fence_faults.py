@@ -1,4 +1,4 @@
-"""The guide's program with writes that arrive late, and with a lost cluster."""
+"""The guide's example, with writes that arrive late and with a lost cluster."""
 
 import shutil
 
@@ -24,7 +24,9 @@ def test_a_write_that_outlives_its_block_is_refused_after_later_uses(
             store.run(f"UPDATE accounts SET balance = {store.balance(db) - 10}", db)
 
     def run_late(_, statement, values):
-        """The first statement is on its way until three more blocks have ended."""
+        """The first statement stays in flight until three more critical sections have
+        finished.
+        """
         if lock.locked():
             lock.release()
             for _ in range(3):

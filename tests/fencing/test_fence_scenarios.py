@@ -1,6 +1,7 @@
 """One table of scenarios for the fenced call of every adapter in every language.
 
-Each scenario keeps the balance right, or fails with an error that names the remedy.
+Each scenario either keeps the balance correct or fails with an error that explains the
+fix.
 """
 
 import contextlib
@@ -43,7 +44,9 @@ def refusal(driver: Driver, *lines: str, match: str | None = None) -> str:
 
 
 def both_continue(pair: Pair, balance: int) -> None:
-    """The scenario has left this balance, no open transaction and no locked row."""
+    """Checks that the scenario left this balance, no open transaction and no locked
+    row.
+    """
     increment(pair.old)
     increment(pair.new)
     assert pair.store.balance() == balance + 2
@@ -99,7 +102,7 @@ def an_earlier_read_is_forgotten(pair: Pair) -> None:
 
 
 def an_inner_end_is_reported(line: str, pair: Pair) -> None:
-    # Some frameworks refuse their own method before it takes effect.
+    # Some frameworks reject a call to their own method before it takes effect.
     error = ENDED if line.startswith("sql") else f"{ENDED}|forbidden|[Nn]ot allowed"
     pair.old("begin", "read")
     refusal(pair.old, line, "end", match=error)
@@ -197,7 +200,7 @@ def a_missing_table_is_named(pair: Pair) -> None:
         error = refusal(pair.old, "begin", match="plumeria_fences")
     finally:
         pair.store.run("ALTER TABLE scratch RENAME TO plumeria_fences")
-    # The errors of sqlx cannot be extended, so the remedy is in the log.
+    # sqlx errors cannot be extended, so the suggested fix goes to the log.
     assert "in a migration" in error or pair.target.language == "rust"
     both_continue(pair, 100)
 
@@ -283,8 +286,8 @@ def a_connection_that_dies_in_an_idle_block_is_reported(pair: Pair) -> None:
 
 def the_call_adds_two_round_trips(pair: Pair) -> None:
     assert pair.old.proxy
-    # Drivers prepare a statement during its first uses. The library examines the first
-    # 100 blocks, and never two of the later ones in a row.
+    # Drivers prepare a statement during its first few uses. The library inspects the
+    # first 100 critical sections, and never two in a row after that.
     for number in range(103):
         if number == 102 and sum(pair.old.proxy.round_trips) <= 3:
             break
@@ -292,7 +295,7 @@ def the_call_adds_two_round_trips(pair: Pair) -> None:
         pair.old("begin", "end")
     # The third one is the commit. A pool's own checks are outside the transaction.
     assert 0 < sum(pair.old.proxy.round_trips) <= 3
-    # The pool of Tortoise resets each connection.
+    # Tortoise's pool resets each connection.
     if pair.target.language == "python" and pair.target.adapter != "tortoise_async":
         assert len(pair.old.proxy.round_trips) == 4
 
@@ -356,7 +359,7 @@ def pair_of(
     later_cluster: servers.LockCluster,
     tmp_path_factory: pytest.TempPathFactory,
 ) -> Iterator[Callable[[Target], Pair]]:
-    """Keeps the processes of one target until a test asks for another one."""
+    """Keeps one target's processes running until a test asks for another target."""
     current: dict[object, Pair] = {}
 
     def get(target: Target) -> Pair:
@@ -374,7 +377,7 @@ def pair_of(
         yield get
 
 
-# The first scenario of a language also builds its driver.
+# The first scenario for each language also builds its driver.
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize(
     "target, scenario",
@@ -395,7 +398,7 @@ def test_scenario(
     with contextlib.ExitStack() as after_failure:
         try:
             pair = pair_of(target)
-            # A failed scenario can leave a driver inside its block.
+            # A failed scenario can leave a driver inside its critical section.
             after_failure.callback(pair.close)
             pair.start_over()
         except servers.Missing as missing:

@@ -1,4 +1,4 @@
-"""plumeria.sql with each driver and framework, and what it must refuse."""
+"""plumeria.sql with each driver and framework, and what it must reject."""
 
 import asyncio
 import contextlib
@@ -36,7 +36,7 @@ on_mysql = on("mysql", "mariadb")
 
 @dataclass
 class Paused:
-    """A lock that passes the helper's check, and ends before the database answers."""
+    """A lock that passes the helper's check but is lost before the database replies."""
 
     token: int
     name: str = "a"

@@ -1,4 +1,4 @@
-"""The helper for JDBC, whose scenarios are in the tests of the Java library."""
+"""The JDBC helper, whose scenarios are in the Java library's tests."""
 
 import shutil
 import subprocess

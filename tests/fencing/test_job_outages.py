@@ -1,7 +1,7 @@
-"""A job with an outage grace survives an outage, and delays no other holder.
+"""A job with a grace period survives an outage without delaying any other holder.
 
-Each test runs the programs of `imports` side by side, on clusters of three members.
-OUTAGES=short or OUTAGES=full selects these tests and their times.
+Each test runs the jobs from `imports` side by side, on three-member clusters.
+OUTAGES=short or OUTAGES=full enables these tests and selects their timings.
 """
 
 import contextlib
@@ -30,7 +30,7 @@ class Times(NamedTuple):
     lease: int
     outages: tuple[int, ...]
     cut: int
-    # Time for a commit and for the start of a rival's command.
+    # Time allowed for a commit and for a rival's command to start.
     slack: int
 
 
@@ -43,7 +43,7 @@ pytestmark = pytest.mark.parametrize("store", ["postgresql"], indirect=True)
 
 
 class Job:
-    """A running program of `imports`."""
+    """A running job from `imports`."""
 
     def __init__(self, language: str, name: str, endpoints: str, store: stores.Sql):
         self.name, self.store, self.is_shell = name, store, language == "lockctl"
@@ -101,7 +101,7 @@ class Link:
 
     def __init__(self, cluster: LockCluster, stack: contextlib.ExitStack) -> None:
         self.host = cluster.addresses[1].partition(":")[0]
-        # Clients learn addresses from the members, so answers must name this one.
+        # Clients learn addresses from the members, so replies must contain this one.
         self.alias = self.host[:-1] + str(int(self.host[-1]) ^ 1)
         self.endpoints = cluster.endpoints.replace(self.host, self.alias)
         self.is_up = threading.Event()
@@ -146,7 +146,7 @@ def in_background(work: Callable[..., None], *arguments: object) -> threading.Th
 
 @pytest.fixture
 def start(store: stores.Sql) -> Callable[[str, str], list[Job]]:
-    """Starts the job of a case in each language, and gives it its first part."""
+    """Starts a case's job in each language, and feeds each its first part."""
     try:
         for language in imports.LANGUAGES:
             imports.command(language)

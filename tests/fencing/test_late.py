@@ -1,6 +1,6 @@
-"""No late write commits, with the oldest and the newest version of each adapter.
+"""Late writes never commit, on either the oldest or the newest version of each adapter.
 
-The drivers have only the setup that the manual prints.
+The drivers use only the setup that the manual shows.
 """
 
 import asyncio
@@ -36,7 +36,7 @@ def matrix() -> list[Target]:
     return [it for it in targets() + oldest_targets() if it.server in IDLE_TIMEOUTS]
 
 
-# The first test of a version also installs it.
+# The first test for each version also installs it.
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("target", matrix(), ids=name_of)
 def test_no_late_write_commits(
@@ -78,7 +78,7 @@ def test_no_late_write_commits(
 def test_a_cancelled_block_leaves_no_statement_and_no_transaction(
     store: Sql, driver: str | None, fails: bool, cancellations: int
 ) -> None:
-    """`driver` is that of SQLAlchemy. None stands for asyncpg without it."""
+    """`driver` is the SQLAlchemy driver. None means asyncpg without SQLAlchemy."""
     create_table(store.admin)
     busy = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database() "
     busy += "AND pid <> pg_backend_pid() AND xact_start IS NOT NULL "
@@ -169,7 +169,7 @@ def test_another_thread_leaves_a_connection_before_it_is_freed(store: Sql) -> No
     db, has_begun, was_open = store.connect(), threading.Event(), []
 
     def read() -> None:
-        """Stands for a statement that ignores the cancellation."""
+        """Simulates a statement that ignores the cancellation."""
         with db.lock:
             has_begun.set()
             with contextlib.suppress(psycopg.OperationalError):

@@ -1,4 +1,4 @@
-"""Tests of the fences for Node, Rust and Spring that the scenarios cannot express."""
+"""Fence tests for Node, Rust and Spring that the scenarios cannot express."""
 
 import re
 import subprocess
@@ -17,7 +17,7 @@ from plumeria.sql import create_table
 from samples import samples
 from test_applications import Worker
 
-# A test may have to build its program.
+# A test may have to build its application first.
 pytestmark = pytest.mark.timeout(1800)
 # The file that runs the sample of each page.
 SAMPLES = {
@@ -29,7 +29,7 @@ SAMPLES = {
 
 @pytest.fixture
 def variables(store: stores.Postgresql) -> Iterator[dict[str, str]]:
-    """Leads a program to an empty database and a new cluster."""
+    """Points an application at an empty database and a new cluster."""
     store.run("CREATE DATABASE checks")
     with servers.lock_cluster(1) as cluster:
         url = f"{store.url.rpartition('/')[0]}/checks"
@@ -95,7 +95,7 @@ if wants_all():
             command = node.in_runtime(runtime)
         except servers.Missing as missing:
             pytest.skip(str(missing))
-        # Neither runtime may contact its maker.
+        # Neither runtime may contact its vendor.
         variables |= {"DO_NOT_TRACK": "1", "DENO_NO_UPDATE_CHECK": "1"}
         environment = servers.clean_environment(HOME=str(tmp_path), **variables)
         subprocess.run(command, env=environment, check=True, timeout=servers.TIMEOUT)

@@ -1,4 +1,4 @@
-"""The lock cluster loses data. Its tokens do not fall, and the loss is reported."""
+"""If the lock cluster loses data, tokens never decrease and the loss is reported."""
 
 import contextlib
 import signal
@@ -81,7 +81,7 @@ def test_after_the_loss_of_all_volumes_the_fence_accepts_only_the_new_holder(
             with pytest.raises((StaleToken, TokenRegressed)):
                 add_one(db, old)
             assert count(db, locks.endpoints) == 2
-            # Without its own cluster, the old client would need a lease to close.
+            # With its cluster gone, the old client would take a full lease to close.
             locks.kill()
             locks.directory = locks.directory.parent
             locks.start()
@@ -130,7 +130,7 @@ def test_an_old_copy_of_one_member_lowers_no_token_and_the_old_primary_reports_i
         return [file.read_bytes() if file.exists() else b"" for file in files]
 
     def work() -> None:
-        """Goes on until both members have recorded a commit that will be lost."""
+        """Continues until both members have recorded a commit that will be lost."""
         count(db, locks.endpoints, 10)
         before = records()
 

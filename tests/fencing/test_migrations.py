@@ -1,4 +1,4 @@
-"""Tools that compare a schema with the database leave the table of the fence alone."""
+"""Tools that compare a schema with the database leave the fence table alone."""
 
 import subprocess
 

@@ -42,7 +42,7 @@ ORMS = named(node="knex drizzle prisma sequelize typeorm")
 PGX = named(go="pgx pgxpool")
 DATABASE_SQL = named(go="sql pq sqlx gorm")
 JDBC = named(java="jdbc jdbc_manual_commit")
-# The drivers of these have one connection or session.
+# The drivers for these adapters use a single connection or session.
 SINGLE = named(python="psycopg psycopg_async asyncpg sqlalchemy_async")
 SINGLE |= named(node="pg_client", go="pgx")
 
@@ -59,18 +59,19 @@ ALL = {f"{target.language}-{target.adapter}" for target in targets()}
 STREAMING = ALL - named(
     python="tortoise_async", node="better_sqlite3 drizzle prisma sequelize"
 )
-# Only the program could cancel a statement of these, so both transactions wait for it.
+# With these adapters, only the application could cancel a statement, so both
+# transactions wait for it.
 WAITING = KYSELY | DATABASE_SQL | {"node-prisma"}
-# A plain transaction of these refuses the statements of an earlier one.
+# With these adapters, a plain transaction rejects statements from an earlier one.
 EXPIRING = PGX | DATABASE_SQL | {"java-jdbc_template"}
 EXPIRING |= named(node="knex postgres_js prisma sequelize typeorm")
 EXPIRING |= {"python-tortoise_async-postgresql"}
-# A plain transaction of these stays open while a nested one is.
+# With these adapters, a plain transaction stays open as long as a nested one does.
 LEAKING = named(python="psycopg_async", node="typeorm")
-# A plain rollback of these waits for an open cursor.
+# With these adapters, a plain rollback waits for an open cursor.
 STALLING = PG | POSTGRES_JS | KYSELY | ORMS
 STALLING |= named(python="psycopg psycopg_async", node="mysql2")
-# The `tx` of these is a guard, and has a method that commits.
+# With these adapters, `tx` is a guard and has a commit method.
 GUARDED = PG | PGX | JDBC | {"python-sqlalchemy_async"}
 GUARDED |= named(node="mysql2 knex sequelize typeorm")
 
@@ -114,10 +115,10 @@ BLOCKS = {
     "inner commit": Block(GUARDED, ["commit", "throw"], "error 101"),
 }
 
-# The block, the adapters, and their fenced and plain outcome. None stands for a plain
-# block that hangs, races or leaves its transaction open, so the test omits it.
+# The block, the adapters, and their fenced and plain outcomes. None means that the
+# plain block hangs, races or leaves its transaction open, so the test skips it.
 EXCEPTIONS: list[tuple[str, set[str], str, str | None]] = [
-    # These are no differences, because the library itself refuses the block.
+    # These are not real differences, because the library itself rejects the block.
     ("success during nested", {"node-prisma"}, "error 100", "error 100"),
     ("kept statement", EXPIRING, "error 101", "error 101"),
     # A late task could use a kept statement without a fence.
@@ -130,7 +131,7 @@ EXCEPTIONS: list[tuple[str, set[str], str, str | None]] = [
     # The connection's next user would commit the open transaction.
     ("failure during nested", LEAKING, "error 100", None),
     ("success during nested", LEAKING, "error 100", None),
-    # The release of the fence's savepoint also releases the open one.
+    # Releasing the fence's savepoint also releases the open one.
     (
         "success during nested",
         {"python-sqlalchemy_async-sqlite"},
@@ -139,7 +140,7 @@ EXCEPTIONS: list[tuple[str, set[str], str, str | None]] = [
     ),
     # The statement must not race with the rollback.
     ("failure during short statement", ASYNCIO | PGX | JDBC, "error 100", None),
-    # A failed block would keep its lock without limit.
+    # A failed block would hold its lock indefinitely.
     ("failure during endless statement", ALL, "error 100", None),
     ("failure during copy", ALL, "error 100", None),
     ("failure during cursor", STALLING, "error 100", None),
@@ -150,7 +151,7 @@ def cases() -> list[object]:
     def fits(target: Target, block: Block) -> bool:
         if {COPY, SHORT, ENDLESS} & {*block.lines} and target.server != "postgresql":
             return False
-        # An open cursor of sqlite3 blocks all writers, also after its transaction.
+        # An open sqlite3 cursor blocks all writers, even after its transaction ends.
         if target[::2] == ("python", "sqlite") and f"cursor {ROWS}" in block.lines:
             return False
         # The callback is synchronous, and gets the database itself.
@@ -198,7 +199,7 @@ def run(pair: Pair, begin: str, block: Block) -> str:
     return " ".join(map(str, [*outcome, pair.store.balance()]))
 
 
-# The first test of a language also builds its driver.
+# The first test for each language also builds its driver.
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("target, title", cases())
 def test_a_fenced_block_acts_like_a_plain_one(

@@ -1,4 +1,4 @@
-"""`fenced` in the tests of a program: with a fake lock, and in a rolled-back test."""
+"""`fenced` in an application's tests: with a fake lock, and in a rolled-back test."""
 
 import asyncio
 from typing import Any

@@ -50,7 +50,9 @@ def trigger(store: Sql, body: str, *levels: str) -> Iterator[None]:
 
 @contextlib.contextmanager
 def recorded(store: Sql) -> Iterator[list[list[str]]]:
-    """Afterwards, the list has the names that each committed statement has raised."""
+    """Afterwards, the list holds the names whose fences each committed statement
+    raised.
+    """
     statements: list[list[str]] = []
     with trigger(store, NOTE, "STATEMENT", "ROW"):
         yield statements
@@ -93,7 +95,7 @@ def a_missing_row_in_the_result_is_rejected(pair: Pair) -> None:
         refusal(pair.old, f"all {pair.name}/a {pair.name}/b", match="^unsafe ")
 
 
-# The first test of a language also builds its driver.
+# The first test for each language also builds its driver.
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize(
     "target, scenario",

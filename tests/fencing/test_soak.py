@@ -1,4 +1,4 @@
-"""Runs the workload of bank.py for the time that the command line gives."""
+"""Runs the bank.py workload for the duration given on the command line."""
 
 import random
 import shlex

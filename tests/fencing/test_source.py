@@ -1,4 +1,4 @@
-"""Each library has the statements of spec/fence.sql."""
+"""Every library contains the statements in spec/fence.sql."""
 
 import re
 
@@ -14,7 +14,7 @@ LIBRARIES = {
     "java": ("client/src/main/**/*.java", ("postgresql", "mysql", "sqlite")),
     "rust": ("src/**/*.rs", ("postgresql",)),
 }
-# Statements that not every API needs, each with a part that shows its use.
+# Statements that not every API needs, each with a fragment that shows it is in use.
 OPTIONAL = {
     "postgresql.create_in_schema": ".plumeria_fences (",
     "mysql.find": "AS found",
@@ -32,7 +32,7 @@ def statements() -> dict[str, str]:
 
 
 def normal(text: str) -> str:
-    """Removes the layout, and unifies the placeholders and the quotes of literals."""
+    """Strips formatting, and normalizes placeholders and the quoting of literals."""
     text = re.sub(r"\$\d|:[a-z]+\b", "?", text).replace("`", '"')
     return re.sub(r'[\s\\]|"\s*\+\s*"', "", text)
 

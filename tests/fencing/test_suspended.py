@@ -1,4 +1,6 @@
-"""Python's `fenced` with a lock that becomes suspended before the program's block."""
+"""Python's `fenced` with a lock that becomes suspended before the application's
+critical section.
+"""
 
 import asyncio
 import contextlib

@@ -1,4 +1,6 @@
-"""The table of the fences: its creation, its conflicts, and the guide's maintenance."""
+"""The fence table: its creation, its conflicts, and the maintenance described in the
+guide.
+"""
 
 import asyncio
 from collections.abc import Iterator
@@ -25,7 +27,7 @@ BLOCKED = "SELECT 1 FROM pg_locks WHERE NOT granted"
 
 @pytest.fixture
 def roles(store: Sql) -> Iterator[list[Any]]:
-    """Connections of the roles Ada and bob, which have their own schemas."""
+    """Connections for the roles Ada and bob, which have their own schemas."""
     connections = []
     for role in ('"Ada"', "bob"):
         store.run(f"CREATE ROLE {role}; CREATE SCHEMA AUTHORIZATION {role}")

@@ -1,4 +1,4 @@
-"""The tutorial's counter keeps its database when its cluster starts again."""
+"""The tutorial's counter keeps its database when its cluster restarts."""
 
 import re
 import shlex

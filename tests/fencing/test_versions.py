@@ -1,4 +1,4 @@
-"""An adapter that uses a library's internals names its highest supported version."""
+"""An adapter that uses a library's internals states its highest supported version."""
 
 import importlib
 import json

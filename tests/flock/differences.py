@@ -10,14 +10,14 @@ from trial import Case, Observed
 
 
 def references(case: Case) -> list[Case]:
-    """The cases whose results under flock `expected` needs."""
+    """The cases whose flock results are needed by `expected`."""
     if case.ending == "SIGTERM to the process":
         return [case, replace(case, ending="SIGTERM to the group")]
     return [case]
 
 
 def flags(case: Case) -> str:
-    """The flags of `lockctl run` without which the script would wait."""
+    """The `lockctl run` flags that keep the script from waiting."""
     # SIGTERM reaches only the script, whose trap would wait for the current step.
     if case.script.handles_signals_with is not None and case.ending.startswith("SIGTERM"):
         return "--signal-group"
@@ -38,9 +38,9 @@ def expected(case: Case, under_flock: Callable[[Case], Observed]) -> Observed:
     if case.ending == "SIGTERM to the process":
         it = replace(under_flock(replace(case, ending="SIGTERM to the group")), status=it.status)
 
-    # flock dies by a signal at once. lockctl must stay until the script has ended, and reports how that has ended.
-    # bash goes on after each program that has handled Ctrl-C. dash gets no Ctrl-C that the script has turned into a
-    # success, as psql does after it has cancelled a query.
+    # flock is killed by a signal immediately, whereas lockctl must stay until the script exits, and reports how it
+    # exited. bash continues after any program that handled Ctrl-C. dash never sees a Ctrl-C that the script has turned
+    # into a success, as psql does after cancelling a query.
     if (status := script.handles_signals_with) is not None:
         goes_on = case.shell == "bash" or (status, case.terminal) == (0, "terminal")
         if case.ending == "SIGTERM to the process" or case.ending == "Ctrl-C" and goes_on:
@@ -53,7 +53,7 @@ def expected(case: Case, under_flock: Callable[[Case], Observed]) -> Observed:
     if script.has_own_group and is_signalled:
         it = replace(it, files={"step": "cleaned up\n"}, signals={"step": "SIGTERM\n"})
 
-    # After `timeout su -c WORKER`, the worker looks like a daemon. It must not go on without the lock.
+    # After `timeout su -c WORKER`, the worker looks like a daemon. It must not keep running without the lock.
     if script.fails_by_abort and case.ending == "failure":
         it = replace(it, survivors=set())
     return it

@@ -7,24 +7,25 @@ from dataclasses import dataclass
 class Script:
     name: str
     text: str
-    # Programs that it needs, apart from those of each Linux system. "root" stands for that user.
+    # The tools that it needs, beyond those on every Linux system. "root" means that it needs the root user.
     needs: str = ""
-    # It uses features that dash lacks.
+    # Whether it uses features that dash lacks.
     is_bash: bool = False
     # Names of the processes that it leaves running in other sessions, and in its own.
     daemons: str = ""
     leftovers: str = ""
-    # Its exit status after SIGINT or SIGTERM, if it does not die by them.
+    # Its exit status after SIGINT or SIGTERM, if the signal does not kill it.
     handles_signals_with: int | None = None
-    # The same if only its last program handles them. Then only bash waits for that program, and only after SIGINT.
+    # The same, for a script in which only the last program handles these signals. In that case only bash waits for the
+    # program, and only after SIGINT.
     program_handles_signals_with: int | None = None
-    # Its failure has a status that counts as an abort.
+    # Whether it fails with a status that counts as an abort.
     fails_by_abort: bool = False
-    # Its step runs in a process group that the signals of a trial do not reach.
+    # Whether its step runs in a process group that a trial's signals do not reach.
     has_own_group: bool = False
-    # Another program holds the lock at first.
+    # Whether another process holds the lock initially.
     must_wait: bool = False
-    # A command that puts its results into a comparable form after its end.
+    # A command that normalizes its results for comparison after it exits.
     report: str = ""
 
 
@@ -37,7 +38,7 @@ resource "terraform_data" "second" {
 }
 END
 tofu apply -auto-approve -no-color > tofu.log 2>&1"""
-# OpenTofu kills its provisioner, at a moment that varies.
+# OpenTofu kills its provisioner at an unpredictable moment.
 TOFU_REPORT = """rm -f out/step signals/step
 grep -c 'Two interrupts' tofu.log > out/second-signal; grep -c '"first"' terraform.tfstate > out/state"""
 

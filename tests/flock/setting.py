@@ -36,7 +36,7 @@ def start_sshd(directory: Path, port: int) -> subprocess.Popen[bytes]:
     )
     command = [str(shutil.which("sshd")), "-Def", str(directory / "sshd_config")]
     if IS_ROOT:
-        # As root, sshd would need a user and a directory on the host. So root has another number in these namespaces.
+        # As root, sshd would need a user and a directory on the host, so root gets a different uid in these namespaces.
         (directory / "passwd").write_text("root:*:1000:1000::/:/bin/sh\n")
         prepare = 'mount --bind passwd /etc/passwd; exec unshare --map-user=1000 --map-group=1000 "$@"'
         command = ["unshare", "--mount", "sh", "-ec", prepare, "sh", *command]

@@ -1,7 +1,7 @@
-"""The step of a script in which a trial ends. It succeeds, fails, or waits for a signal, as the variable ENDING says.
+"""The script step in which a trial ends. It succeeds, fails, or waits for a signal, depending on the ENDING variable.
 
-It records each signal. After the first, it cleans up and then dies by that signal. `step NAME` is a bystander, which
-only waits for a signal or for the end of the main step.
+It records every signal. After the first, it cleans up and then dies from that signal. `step NAME` is a bystander, which
+only waits for a signal or for the main step to finish.
 """
 
 import os

@@ -13,12 +13,12 @@ from scripts import SCRIPTS, Script
 from trial import Case
 
 ENDINGS = ["success", "failure", "Ctrl-C", "SIGTERM to the process", "SIGTERM to the group"]
-# Most trials wait for most of their time.
+# Most trials spend most of their time waiting.
 TRIALS_AT_ONCE = 16
 
 
 def cases(script: Script, is_short: bool) -> list[Case]:
-    """The short form has each ending of each script, in one setting."""
+    """The short run covers every ending of every script, but in only one setting."""
     found = []
     for ending in ENDINGS:
         settings = list(
@@ -37,14 +37,14 @@ def missing_programs(script: Script) -> list[str]:
 def pytest_generate_tests(metafunc):
     options = metafunc.config.option
     all_cases = [case for script in SCRIPTS for case in cases(script, options.short)]
-    # This order spreads the trials of a script that needs much CPU time.
+    # This order spreads out the trials of a CPU-heavy script.
     all_cases.sort(key=lambda it: (it.shell, it.terminal, it.ending))
     metafunc.parametrize("round_number", range(1, options.rounds + 1))
     metafunc.parametrize("case", all_cases, ids=str)
 
 
 def die_by_sigterm() -> None:
-    """The pool ends its processes with this signal. The handler of the main process would make them hang."""
+    """The pool terminates its processes with this signal. The main process's handler would make them hang."""
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 

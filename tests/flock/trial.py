@@ -1,6 +1,6 @@
 """Runs one script under one lock program, and observes it.
 
-A trial needs a process of its own, which acts as the user's shell. It has the terminal, and adopts all orphans.
+Each trial needs its own process, which acts as the user's shell: it owns the terminal and adopts all orphans.
 """
 
 import contextlib
@@ -22,7 +22,7 @@ from scripts import Script
 
 PR_SET_CHILD_SUBREAPER = 36
 TIMEOUT_S = 40
-# Age from which lockctl knows a daemon at a signal, with a margin for a busy machine.
+# How old a daemon must be for lockctl to recognize it when a signal arrives, plus a margin for a busy machine.
 DAEMON_AGE_S = 1.5
 
 
@@ -44,7 +44,7 @@ class Observed:
     files: dict[str, str]
     signals: dict[str, str]
     survivors: set[str]
-    # The status that the calling script has seen, or None if it has not gone on.
+    # The status that the calling script saw, or None if it did not continue.
     status: int | None
     output: str = field(compare=False, repr=False)
 
@@ -126,7 +126,7 @@ class Trial:
             os.kill(process, signal.SIGTERM)
 
     def survivors(self) -> set[str]:
-        # A process can leave a child between the reading of the list and the reading of its state.
+        # A process can leave a child behind between our reading the list and reading its state.
         while True:
             names = set(children(os.getpid()).values())
             try:

@@ -1,7 +1,7 @@
 """Runs the operator's manual on Debian hosts with systemd, Podman and a kubelet. It needs root.
 
-The hosts are containers in a network without a way out. PROGRAMS can name a directory with lock-server, lockctl and yfs
-that are already built, and PACKAGES one that the script `packages` has filled.
+The hosts are containers in an isolated network. PROGRAMS can point to a directory with prebuilt lock-server, lockctl
+and yfs binaries, and PACKAGES to one filled by the `packages` script.
 """
 
 import os

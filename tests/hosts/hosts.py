@@ -21,7 +21,7 @@ WORK = Path(os.environ.get("HOSTS_WORK", CACHE))
 PACKAGES = Path(os.environ.get("PACKAGES", PROGRAMS / "packages")).absolute()
 ROOT = CACHE / "host"
 DEADLINE_SECONDS = 300
-# The exit status of systemd-nspawn when its host wants to boot again.
+# systemd-nspawn's exit status when its host asks to reboot.
 REBOOT = 133
 # The user that can log in to each host with ssh, and use sudo there.
 ADMIN = "admin"
@@ -58,7 +58,7 @@ def nspawn(directory: Path, *flags: str) -> list[str]:
 
 @functools.cache
 def prepare() -> str | None:
-    """Prepares the namespaces for hosts. Returns the step that the machine has refused, if any."""
+    """Prepares the namespaces for hosts. Returns the step that this machine does not allow, if any."""
     try:
         local("""
             mount -t tmpfs run /run
@@ -66,7 +66,7 @@ def prepare() -> str | None:
             mount -t cgroup2 cgroup2 /sys/fs/cgroup
             ip link add br0 up type bridge
         """)
-        # The first start gives the files of the root directory to the users of the hosts.
+        # The first start transfers ownership of the root directory's files to the hosts' users.
         local(shlex.join(["flock", f"{CACHE}/lock", *nspawn(ROOT, "--network-bridge=br0", "true")]))
         mount_copy(WORK / "probe")
     except subprocess.CalledProcessError as error:
@@ -119,7 +119,7 @@ class Host:
         """)
 
     def switch_on(self) -> None:
-        """Begins the boot. `wait_for_boot` waits for it."""
+        """Starts booting. `wait_for_boot` waits for the boot to finish."""
 
         def run() -> None:
             with (self.directory / "console").open("a") as log:
@@ -174,7 +174,7 @@ class Host:
         local(f"ip link delete vb-{self.name} || true; umount '{self.directory}/root'; rm -rf '{self.directory}'")
 
     def init(self) -> int | None:
-        """Returns the process id of the host's systemd, if it runs."""
+        """Returns the process id of the host's systemd, if it is running."""
         try:
             pid = self.process.pid if self.process else 0
             children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
@@ -183,7 +183,9 @@ class Host:
             return None
 
     def attempt(self, script: str, user: str = "root") -> tuple[int, str]:
-        """Runs shell commands in the user's home, up to the first that fails. Returns the status and all output."""
+        """Runs shell commands in the user's home directory, stopping at the first failure. Returns the status and all
+        output.
+        """
         if not (init := self.init()):
             return 255, f"{self.name} is off"
         command = [
@@ -191,7 +193,7 @@ class Host:
             *("--init-groups", "--reset-env", "timeout", str(DEADLINE_SECONDS), "bash", "-euo", "pipefail", "-c"),
             f"cd; [[ ! -e .variables ]] || . .variables\n{script}",
         ]
-        # A file, because a daemon that the commands start would keep a pipe open.
+        # Use a file, because a daemon started by the commands would keep a pipe open.
         with (output := WORK / f"output-{next(NUMBERS)}").open("a") as file:
             output.chmod(0o666)
             status = subprocess.run(command, stdin=subprocess.DEVNULL, stdout=file, stderr=file).returncode
@@ -227,7 +229,7 @@ class Host:
 
 
 class Case(unittest.TestCase):
-    """A test with hosts. It prints the end of their journals, which pytest shows after a failure."""
+    """A test that uses hosts. It prints the tail of their journals, which pytest shows on failure."""
 
     def setUp(self) -> None:
         if refusal := prepare():

@@ -11,7 +11,7 @@ cgroups = "disabled"
 keyring = false
 default_ulimits = ["nofile=1024:1024", "nproc=1024:1024"]
 """
-# Stands in for the compiler, and checks that the build context has neither build results nor the history.
+# Stands in for the compiler, and checks that the build context contains neither build output nor the history.
 CARGO = """#!/bin/sh
 [ "$*" = "build --release --locked --bin lock-server --bin lockctl" ] || exit 1
 [ -e Cargo.lock ] && [ ! -e target ] && [ ! -e .git ] && mkdir target && cp -r /release target
@@ -20,7 +20,7 @@ RUST, DEBIAN = re.findall(r"^FROM (docker\.io\S+)", CONTAINERFILE, re.MULTILINE)
 
 
 def set_up_podman(host: Host) -> str | None:
-    """Creates both base images from Debian's packages. Returns the refusal if no container runs on this machine."""
+    """Creates both base images from Debian packages. Returns the error if this machine cannot run containers."""
     host.install()
     host.write("/etc/containers/containers.conf", SETTINGS)
     host.export("BUILDAH_ISOLATION=chroot")

@@ -1,4 +1,4 @@
-"""The commands of the manual, and the deployment with which most of its procedures begin."""
+"""The manual's commands, and the deployment that most of its procedures start from."""
 
 import re
 
@@ -15,7 +15,7 @@ def sample(page: str, containing: str) -> str:
 
 
 def commands(page: str, containing: str) -> str:
-    """Returns the commands of a sample that also has their output."""
+    """Returns the commands from a sample that also shows their output."""
     return "".join(re.findall(r"^\$ (.*\n)", sample(page, containing), re.MULTILINE))
 
 
@@ -25,7 +25,7 @@ def replaced(text: str, old: str, new: str) -> str:
 
 
 class Holder:
-    """A `lockctl run` that holds a lock while a test goes on."""
+    """A `lockctl run` that holds a lock while the test continues."""
 
     def __init__(self, host: Host, user: str, lockctl: str = "lockctl", flags: str = "--lease 60s") -> None:
         self.host, self.user = host, user

@@ -16,7 +16,7 @@ IMAGE = "registry.example.com/plumeria"
 FORMER_IMAGE = "registry.example.com/former"
 CONFIG = "--kubeconfig /root/.kube/config"
 
-# The pods use the bridge that Debian's package of Podman defines in /etc/cni/net.d.
+# The pods use the bridge that Debian's Podman package defines in /etc/cni/net.d.
 CONTAINERD = """version = 2
 [plugins."io.containerd.grpc.v1.cri"]
 sandbox_image = "registry.example.com/sandbox:latest"
@@ -71,7 +71,7 @@ SERVICES = [
 
 @functools.cache
 def shared() -> Host | str:
-    """Returns the node of all tests, or the reason why this machine cannot have one."""
+    """Returns the node shared by all tests, or the reason why this machine cannot run one."""
     if not (TOOLS / "kubelet").exists():
         return "no micromamba"
     host = Host(NUMBER, *FLAGS)
@@ -83,7 +83,7 @@ def shared() -> Host | str:
 
 
 def start(host: Host) -> None:
-    """Starts Kubernetes on a host that has Podman, with the images of this checkout and of the former version."""
+    """Starts Kubernetes on a host that has Podman, with images of this checkout and of the previous version."""
     token = secrets.token_hex()
     server = {"server": "https://127.0.0.1:6443", "certificate-authority": "/root/api.crt"}
     kubeconfig = {

@@ -19,7 +19,7 @@ VALUES = {
     "storage": {"logMib": 4},
     "access": {"enabled": True, "rules": [{"client": "me", "may": ["acquire", "list"]}]},
 }
-# Below the 30 s for which DNS answers are cached. The test prints the figures, which depend on the load.
+# Less than the 30 s for which DNS responses are cached. The test prints its measurements, which depend on the load.
 OUTAGE_MAX_SECONDS = 20
 
 
@@ -179,7 +179,7 @@ class Chart(Case):
         old_claim = "data-plumeria-1 still belongs to the old cluster"
         self.assertIn(old_claim, self.node.fails(finish.splitlines()[-1]))
         self.assertIn(old_claim, self.node.fails(f"{uninstall}\n{install.partition(' --set')[0]}"))
-        # The survivor is of a new cluster already, so the marks of volume 3 would be lost.
+        # The survivor already belongs to a new cluster, so the marks on volume 3 would be lost.
         self.node.fails(replaced(install, "maxLease=1s", "maxLease=2s"))
         self.assertIn("a source is of another cluster", self.sh(report))
         self.sh(f"{uninstall}\n{replaced(install, '{1}', '{1,3}')}")
@@ -211,7 +211,7 @@ class Chart(Case):
         self.sh("\n".join(samples("Restore")[0].splitlines()[:2]))
         self.assertIn("data-plumeria-1 exists", self.node.fails(restore))
         self.sh(delete_claims)
-        # The file of the sample does not exist.
+        # The file that the sample mentions does not exist.
         notes, file = self.sh(restore), backups()[-1]
         self.assertRegex(notes, "(?s)THE RESTORE IS NOT COMPLETE.*restore.enabled=false")
         self.node.eventually(f"kubectl logs plumeria-1 -c restore | grep {file}")
@@ -226,7 +226,7 @@ class Chart(Case):
         self.assertGreater(self.token(), before)
         self.assertFalse(self.has_run("before"))
 
-    # By its name, this test runs last, when the other modules have usually ended.
+    # This test's name makes it run last, when the other modules have usually finished.
     def test_with_one_address_a_holder_outlasts_an_update_and_the_deletion_of_all_pods(self) -> None:
         self.install(f"{samples('Install')[0].strip()} --set oneAddress.enabled=true")
         holder = self.hold("--endpoints plumeria-clients:7121")

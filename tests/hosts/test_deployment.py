@@ -109,7 +109,7 @@ class Members(Deployment):
         return printed
 
     def repeat_until_done(self, containing: str, after: str, page: str = "members") -> None:
-        """Runs a command of this page that an election can interrupt, and compares the output of its success."""
+        """Runs a command from this page that an election can interrupt, and compares its output once it succeeds."""
         command = commands(f"operate/{page}", containing).strip()
         self.hosts[OPERATOR].eventually(f"{command} > printed", ADMIN)
         self.expect_shown(page, after, self.operate("cat printed"))
@@ -248,7 +248,7 @@ class Members(Deployment):
         host.run("systemctl stop plumeria; rm -r /var/lib/plumeria; systemctl start plumeria")
         host.eventually(is_waiting)
 
-        # A restore by root gives the files to the owner of the directory.
+        # When root runs a restore, the files end up owned by the directory's owner.
         host.run("systemctl stop plumeria; find /var/lib/plumeria -mindepth 1 -delete")
         host.run(f"lock-server restore --config {CONFIG} --max-lease 1s")
         self.assertEqual(host.run("find /var/lib/plumeria ! -user plumeria"), "")

@@ -7,7 +7,7 @@ from hosts import ADMIN, Host, wait_until
 from manual import Deployment, replaced, sample
 
 PAGE = "guides/scheduled-jobs"
-# Runs until the test ends it, and shows that it is not paused.
+# Runs until the test stops it, and shows that it is not paused.
 REPORT = """#!/bin/sh
 cd /var/lib/reports
 echo $LOCK_PERIOD >> starts
@@ -45,7 +45,7 @@ class Jobs(Deployment):
         for host in self.members:
             host.run("systemctl stop plumeria")
         runner.eventually("pgrep --exact --runstates T report.sh")
-        # The signal reaches the processes of the job one after the other.
+        # The signal reaches the job's processes one at a time.
         time.sleep(1)
         return len(self.lines(runner, "ticks"))
 

@@ -1,4 +1,4 @@
-"""The reboot of a fleet in docs/guides/reservations.md. The hosts are also the members."""
+"""The fleet reboot in docs/guides/reservations.md. The hosts double as the members."""
 
 import json
 
@@ -26,7 +26,7 @@ WantedBy=multi-user.target
 
 
 def times(host: Host) -> list[int]:
-    """Returns the times at which the host went down and came up, in turn. It also works while the host is down."""
+    """Returns the times at which the host went down and came up, alternating. Works even while the host is down."""
     return [int(it) for it in (host.directory / "root/var/lib/times").read_text().split()[1:]]
 
 

@@ -3,12 +3,12 @@
 from hosts import ADMIN, Host
 from manual import Deployment, sample
 
-# `mountpoint` also accepts the read-only cover of a mount that waits.
+# `mountpoint` would also accept the read-only cover of a pending mount.
 IS_MOUNTED = "findmnt -t fuse.yfs /mnt/shared"
 
 
 def as_root(host: Host, containing: str) -> str:
-    """Runs a sample and returns its output. A sample that shows what a unit waits for has the status 3."""
+    """Runs a sample and returns its output. A sample that shows what a unit is waiting for exits with status 3."""
     status, text = host.attempt(f"cd ~{ADMIN}\n" + sample("yfs", containing).replace("ID=1\n", f"ID={host.number}\n"))
     assert status in (0, 3), text
     return text
@@ -35,7 +35,7 @@ class Yfs(Deployment):
         first.run("echo first > /mnt/shared/first")
         self.assertEqual(third.run("cat /mnt/shared/first"), "first\n")
         self.assertEqual(as_root(second, "yfs status").count("/mnt/shared"), 3)
-        # The store rejects a certificate of the lock servers' CA, even from a client that trusts the store.
+        # The store rejects a certificate from the lock servers' CA, even if the client trusts the store.
         status, text = second.attempt(
             "cat /etc/yfs/ca.crt /etc/yfs/locks-ca.crt > /tmp/both.crt\n"
             "yfs backup /tmp/copy --store 10.0.0.1:7201,10.0.0.2:7201,10.0.0.3:7201"

@@ -1,4 +1,4 @@
-"""What a member does with the TLS handshakes of clients that wait or have left."""
+"""How a member handles the TLS handshakes of clients that are waiting or have disconnected."""
 
 import json
 import os
@@ -14,7 +14,7 @@ import pytest
 from launcher import Members, spawn, until
 
 VARIABLES = {k: v for k, v in os.environ.items() if not k.startswith("LOCK_")}
-# The first byte of a TLS record that belongs to a handshake.
+# The first byte of a TLS handshake record.
 HANDSHAKE = b"\x16"
 
 
@@ -35,7 +35,7 @@ class Member(Members):
         return [f"--tls-{flag}={self.directory / file}" for flag, file in files.items()]
 
     def held(self):
-        """The names of the held locks, or None while the member does not serve."""
+        """The names of the held locks, or None while the member is unavailable."""
         command = [*self.lockctl, "locks", "--json"]
         done = subprocess.run(command, capture_output=True, env=VARIABLES, check=False)
         return None if done.returncode else [it["name"] for it in json.loads(done.stdout)]
@@ -65,7 +65,7 @@ def test_only_the_callers_that_are_still_there_get_a_handshake(member):
     with ExitStack() as stack:
         member.pause()
         callers = [stack.enter_context(member.caller()) for _ in range(120)]
-        # To the member, these have left. They can still read what it sends.
+        # To the member, these look disconnected, but they can still read what it sends.
         gone, present = callers[0::2], callers[1::2]
         for caller in gone:
             caller.shutdown(socket.SHUT_WR)

@@ -17,7 +17,7 @@ import (
 // never is the time of something that has not happened.
 const never = math.MaxInt64
 
-// line has the fields of all kinds of lines.
+// line holds the fields of every kind of line.
 type line struct {
 	Lock, Semaphore, Job string
 
@@ -58,14 +58,14 @@ func (s span) of(input any) porcupine.Operation {
 // history collects the lines of one file.
 type history struct {
 	objects map[string]*object
-	// Operations by lock and grant. They are complete only when the ends of the sessions are known.
+	// Operations by lock and grant. They are complete only once we know when the sessions ended.
 	uses map[*object]map[grant][]porcupine.Operation
-	// Ends of sessions.
+	// When each session ended.
 	ends    map[uint64]span
 	tickets map[ticketKey]*ticket
 }
 
-// readHistory returns the locks, semaphores and jobs in the order of their names.
+// readHistory returns the locks, semaphores and jobs, sorted by name.
 func readHistory(reader io.Reader) ([]*object, error) {
 	h := history{map[string]*object{}, map[*object]map[grant][]porcupine.Operation{}, map[uint64]span{}, map[ticketKey]*ticket{}}
 	lines := bufio.NewScanner(reader)
@@ -132,13 +132,13 @@ func (h *history) add(l *line) error {
 		p := l.Permit
 		acquired, released := span{p.Called, p.Returned}, span{p.Until, p.Until}
 		if p.Until <= p.Returned {
-			// The permit was invalid when it arrived, so it has ended during the call.
+			// The permit was already invalid when it arrived, so it ended during the call.
 			released = acquired
 		}
 		semaphore := h.object("semaphore", l.Semaphore, semaphoreModel)
 		semaphore.add(p.Token, acquired.of(acquirePermit{p.permit}), released.of(releasePermit{p.permit}))
 	case l.Start != nil && l.Job != "" && l.Start.From < l.Start.Until:
-		// A start has no time of its own. Marks only advance, so the periods give the order.
+		// A start has no timestamp. Marks only advance, so the periods determine the order.
 		p := *l.Start
 		job := h.object("job", l.Job, jobModel)
 		job.add(uint64(p.From), span{p.From, p.From}.of(p))
@@ -177,7 +177,7 @@ func (h *history) addOperation(l *line) error {
 		h.addUse(l.Lock, g, when.of(acquire{grant: g, isExclusive: isExclusive}))
 		return err
 	case isKnown && action.Acquire != nil && (l.Returned == nil || word == "busy" || word == "withdrawn"):
-		// No user got a guard, and an acquire may fail at any time.
+		// No caller got a guard, and an acquire may fail at any time.
 	case isKnown && action.Release != nil && (l.Returned == nil || word == "done"):
 		g := grant{l.Session, action.Release.Token}
 		h.addUse(l.Lock, g, when.of(release{g}))
@@ -215,8 +215,8 @@ func (h *history) complete(g grant, operations []porcupine.Operation) []porcupin
 	for ; guards > 0; guards-- {
 		operations = append(operations, end.of(release{g}))
 	}
-	// An earlier release never makes an order illegal. So the search need not try any time after all
-	// guards of the grant exist.
+	// An earlier release never makes an order illegal, so the search need not try any time after all of the grant's guards
+	// exist.
 	for i, operation := range operations {
 		if _, isRelease := operation.Input.(release); isRelease && operation.Return == never {
 			operations[i].Return = max(operation.Call, lastReturn)

@@ -1,6 +1,6 @@
-// Command porcupine checks histories of the fault campaign with Porcupine, a linearizability checker
-// from outside this project. Its models follow the documented rules, and share nothing with the checker
-// in tests/src/linearizability. Its locks/operation.rs describes the format of a history.
+// Command porcupine checks fault campaign histories with Porcupine, a third-party linearizability checker. Its models
+// follow the documented rules, and share nothing with the checker in tests/src/linearizability, whose
+// locks/operation.rs describes the history format.
 //
 // Usage: porcupine [-timeout DURATION] FILE...
 //

@@ -14,19 +14,19 @@ func (g grant) String() string { return fmt.Sprintf("token %d of session %d", g.
 
 // The operations on a lock.
 type (
-	// acquire gives a user a guard.
+	// acquire gives a caller a guard.
 	acquire struct {
 		grant
 		isExclusive bool
-		// It was called after the cluster had ended the session.
+		// Whether it was called after the cluster had ended the session.
 		isAfterEnd bool
-		// If a claim began the grant: the sender's token, and the number of successful claims of that ticket.
+		// If the grant began with a claim: the sender's token, and the number of successful claims of that ticket.
 		from   uint64
 		claims int
 	}
 	// release ends one guard of a grant.
 	release struct{ grant }
-	// promised is the last moment for which a guard has excluded conflicting grants.
+	// promised is the last moment at which a guard guaranteed that there were no conflicting grants.
 	promised struct {
 		grant
 		isExclusive bool
@@ -46,7 +46,7 @@ type lockState struct {
 	// Grant of the last exclusive guard, and whether that guard still exists.
 	writer    grant
 	isWriting bool
-	// By session, the grant of its latest shared guard since then.
+	// For each session, the grant of its latest shared guard since then.
 	readers map[uint64]reader
 }
 
@@ -57,7 +57,7 @@ type reader struct {
 
 // lockModel has these rules:
 //
-//   - An exclusive guard excludes all other guards, also those of its own session.
+//   - An exclusive guard excludes all other guards, including those of its own session.
 //   - A grant has a greater token than each earlier grant that conflicts with it.
 //   - A session has one grant at a time. It can use that grant again until a conflicting one follows.
 //   - No conflicting grant follows before the end of a promise (L28).
@@ -138,14 +138,14 @@ type (
 func (a acquirePermit) String() string { return fmt.Sprintf("permit %+v", a.permit) }
 func (r releasePermit) String() string { return fmt.Sprintf("end of the permit %+v", r.permit) }
 
-// slot has the token of its latest permit, and the weight of that permit while it is held.
+// slot holds the token of its latest permit, and that permit's weight while it is held.
 type slot struct{ token, weight uint64 }
 
 // semaphoreModel has these rules:
 //
 //   - The weights of all holders stay within the limit of the new request (L33).
-//   - A slot has one holder at a time, and its tokens rise.
-//   - A later permit has no smaller token.
+//   - A slot has one holder at a time, and its tokens increase.
+//   - A later permit never has a smaller token.
 var semaphoreModel = porcupine.Model{
 	Init: func() any { return map[uint64]slot{} },
 	Step: func(state, input, _ any) (bool, any) {
@@ -185,7 +185,7 @@ var jobModel = porcupine.Model{
 	},
 }
 
-// with returns a changed copy, because Porcupine keeps the earlier states.
+// with returns a modified copy, because Porcupine keeps the earlier states.
 func with[T any](entries map[uint64]T, key uint64, value T) map[uint64]T {
 	changed := make(map[uint64]T, len(entries)+1)
 	maps.Copy(changed, entries)

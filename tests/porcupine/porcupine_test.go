@@ -40,7 +40,7 @@ func granted(session int, mode string, token, called, returned int) string {
 		`"returned":[%d,{"granted":{"token":%d}}]}`+"\n", session, mode, called, returned, token)
 }
 
-// released has an unknown return if that is 0.
+// released treats a return time of 0 as unknown.
 func released(session, token, called, returned int) string {
 	answer := "null"
 	if returned != 0 {
@@ -50,7 +50,7 @@ func released(session, token, called, returned int) string {
 		session, token, called, answer)
 }
 
-// guard is certainly held from the first time to the second.
+// guard describes a guard that is definitely held between the two times.
 func guard(session int, mode string, token, from, until int) string {
 	return granted(session, mode, token, from-1, from) + released(session, token, until, until+1)
 }
@@ -138,7 +138,8 @@ func TestASearchThatGivesUpIsUndecided(t *testing.T) {
 	expect(t, undecided, "undecided", write(t, long.String()))
 }
 
-// randomHistory has overlapping calls of a correct lock and semaphore. The use with this number is moved.
+// randomHistory generates overlapping calls to a correct lock and semaphore. The acquisition with the given number is
+// moved.
 func randomHistory(random *rand.Rand, uses, moved int) string {
 	var text strings.Builder
 	for i := range uses {
@@ -187,7 +188,7 @@ func TestALongHistoryIsDecidedUpToItsLastGuard(t *testing.T) {
 	expect(t, violation, "token 7 of session 9", write(t, text+guard(9, "exclusive", 7, 10*uses+2000, 10*uses+2001)))
 }
 
-// Both files are from rounds of the campaign. The second had the bug of the last test.
+// Both files come from campaign rounds. The second was recorded with the bug that the last test injects.
 func TestRecordedRounds(t *testing.T) {
 	expect(t, linearizable, "linearizable", "testdata/paused-and-killed-clients.jsonl")
 	expect(t, violation, "exclusive guard with token 503", "testdata/upgrades-beside-others.jsonl")
@@ -239,7 +240,7 @@ func TestACampaignWithAnInjectedBugIsRefused(t *testing.T) {
 	// Commands under lockctl would only add load. Setenv restores the variable after the test.
 	t.Setenv("LOCK_BIN", "")
 	check(t, os.Unsetenv("LOCK_BIN"))
-	// The campaign ends at the first round in which the bug shows.
+	// The campaign stops at the first round in which the bug shows up.
 	output, _ := execute(work, campaign, "--loopback", "--rounds=10", "--round-seconds=5", "--members=1", "--only=stop-client",
 		"--drivers=.", "--evidence=.")
 	histories, _ := filepath.Glob(work + "/seed-*/history.jsonl")

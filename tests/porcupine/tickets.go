@@ -1,12 +1,12 @@
 package main
 
-// A ticket is known by its lock and the token of its sender.
+// A ticket is identified by its lock and its sender's token.
 type ticketKey struct {
 	lock string
 	from uint64
 }
 
-// ticket has what the lines of a history say about one transfer and its claims.
+// ticket collects what a history says about one transfer and its claims.
 type ticket struct {
 	// Whether the transfer is known to have succeeded.
 	isParked bool
@@ -51,7 +51,7 @@ func (h *history) applyTickets() {
 	}
 }
 
-// mayClaim reports whether the guard's grant directly follows that of the sender, and its ticket has worked once.
+// mayClaim reports whether the guard's grant directly follows the sender's, and its ticket was claimed only once.
 func (s lockState) mayClaim(a acquire) bool {
 	isNext := s.writer == a.grant || s.keeps(promised{grant{Token: a.from}, true})
 	return a.claims == 1 && a.Token > a.from && isNext

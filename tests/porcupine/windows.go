@@ -10,16 +10,16 @@ import (
 	"github.com/anishathalye/porcupine"
 )
 
-// Porcupine's memory grows with the square of the number of operations, so it gets a long history in
-// windows. A window has the operations of some consecutive tokens. It also has those of the preceding
-// token, and of each earlier token with a call after the window's first return.
+// Porcupine's memory use is quadratic in the number of operations, so a long history is checked in windows. A window
+// contains the operations of a run of consecutive tokens, plus those of the preceding token and of every earlier token
+// with a call after the window's first return.
 //
-// Without some of its tokens, a linearizable history stays linearizable. So a window has no false
-// violation. The tokens that a window leaves out can be ordered before it, so no violation is hidden.
+// A linearizable history stays linearizable if some of its tokens are removed, so a window never reports a false
+// violation. The tokens that a window leaves out can be ordered before it, so no violation is hidden either.
 const (
-	// Operations of a window without those of earlier tokens.
+	// Operations per window, not counting those of earlier tokens.
 	windowOperations = 1000
-	// A larger window counts as undecided. This one needs about 500 MB.
+	// A larger window counts as undecided. One of this size needs about 500 MB.
 	windowOperationsMax = 60_000
 )
 
@@ -27,11 +27,11 @@ const (
 type object struct {
 	name  string
 	model porcupine.Model
-	// By token. For a job, by the start of the period.
+	// Keyed by token or, for a job, by the start of the period.
 	groups map[uint64]*group
 }
 
-// group has all operations with one token.
+// group holds all operations with the same token.
 type group struct {
 	token      uint64
 	operations []porcupine.Operation

@@ -50,7 +50,7 @@ def node_modules(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def db(monkeypatch: pytest.MonkeyPatch) -> Iterator[psycopg.Connection]:
-    """`done` counts how often an order was marked."""
+    """`done` counts how many times an order was marked."""
     with servers.postgresql() as url, psycopg.connect(url, autocommit=True) as db:
         monkeypatch.setenv("DATABASE_URL", url)
         create_table(db)
@@ -78,7 +78,7 @@ def processes(
 @pytest.fixture
 def broker(processes: Processes, monkeypatch: pytest.MonkeyPatch) -> Iterator[Redis]:
     server = shutil.which("valkey-server") or "redis-server"
-    # The path of a socket must be short.
+    # Socket paths must be short.
     with TemporaryDirectory() as directory:
         socket = f"{directory}/socket"
         monkeypatch.setenv("BROKER_SOCKET", socket)

@@ -24,15 +24,16 @@ class Event(NamedTuple):
 
 
 def sample(language: str, page: str = "background-jobs") -> str:
-    """Returns the guide's only block of code in this language."""
+    """Returns the guide's only code block in this language."""
     (code,) = samples(f"docs/guides/{page}.md", language)
     return code
 
 
 def record(kind: str, order: int, token: int = 0) -> None:
-    """One write appends the line, so that processes can share the file."""
+    """The line is appended in a single write, so processes can share the file."""
     with open(f"{kind}.events", "a") as file:
-        # A kill can cut a write at the end of a page. No line of 64 bytes crosses it.
+        # A kill can cut a write short at a page boundary, but a 64-byte line never
+        # crosses one.
         file.write(f"{order} {token} {time.monotonic():.6f}".ljust(63) + "\n")
 
 
@@ -59,7 +60,7 @@ class Processes:
         self.running: dict[str, subprocess.Popen[bytes]] = {}
 
     def start(self, name: str, command: list[str]) -> None:
-        """Kills an earlier process of this name first."""
+        """First kills any earlier process with this name."""
         self.kill(name)
         with open("log", "ab") as log:
             self.running[name] = subprocess.Popen(

@@ -1,4 +1,4 @@
-"""Starts one order after the other with the guide's sample, in Celery."""
+"""Submits orders one after another, using the guide's Celery sample."""
 
 import contextlib
 import sys
@@ -26,7 +26,7 @@ def mark_wanted(db: psycopg.Connection, order: int) -> None:
 
 
 def enqueue(order: int, ticket: str) -> None:
-    """Loses some jobs, so that each run has locks that reach their deadline."""
+    """Drops some jobs, so that every run has locks that reach their deadline."""
     record("parked", order)
     for _ in range(0 if order % 100 == 1 else 2):
         shop.send(order, ticket)

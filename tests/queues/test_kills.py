@@ -19,20 +19,20 @@ from harness import TIMEOUT_SECONDS, Processes, celery_worker, events, record, u
 from plumeria import Client
 from servers import LockCluster
 
-# A worker that dies before it records its claim keeps the lock for most of its lease
-# of 60 s. So no rival may get a lock without a recorded claim before this time.
+# A worker that dies before recording its claim keeps the lock for most of its 60 s
+# lease, so no rival may acquire a lock without a recorded claim before this time.
 WITHIN_SECONDS = 20
 CLAIMS_PER_KILL = 200
 
 
 def lockctl(command: str) -> str:
-    """Returns the JSON, or nothing while the cluster does not serve."""
+    """Returns the JSON, or nothing while the cluster is unavailable."""
     done = subprocess.run(["lockctl", "--json", command], stdout=subprocess.PIPE)
     return "" if done.returncode else done.stdout.decode()
 
 
 def compete(client: Client, broker: Redis) -> None:
-    """Starts a rival for each order, until it gets the order 0."""
+    """Starts a rival for each order, until it receives order 0."""
 
     def rival(order: int) -> None:
         record("asking", order)

@@ -1,6 +1,8 @@
-"""The move from Redis, with old and new workers that are killed in their blocks.
+"""The migration from Redis, with old and new workers that are killed inside their
+critical sections.
 
-The work binds a socket, which fails while another live worker is in its block.
+The work binds a socket, which fails while another live worker is in its critical
+section.
 """
 
 import sys
@@ -89,7 +91,7 @@ def start_workers(processes: Processes, old: str, new: str) -> dict[str, list[st
 
 
 def kill_in_block(processes: Processes, name: str, command: list[str]) -> None:
-    """Returns when the other new worker has worked again."""
+    """Returns once the other new worker has done more work."""
     Path(f"kill-{name}").touch()
     until(f"{name} dies", lambda: processes.running[name].poll() is not None)
     blocks = len(events("newer"))

@@ -9,7 +9,7 @@ from pathlib import Path
 
 # The lists that clap writes. A heading for a group of flags must begin with "Options".
 LIST = re.compile(r"^(Commands|Arguments|Options[\w ]*):\n((?: .*\n|\n)+)", re.MULTILINE)
-# An entry of a list. Its further lines are indented by more than six spaces.
+# A list entry. Its continuation lines are indented by more than six spaces.
 ENTRY = re.compile(r"^ {2,6}(\S+(?: \S+)*)(.*\n(?: {7}.*\n|\n)*)", re.MULTILINE)
 NOTE = re.compile(r"\s*\[(default|env|alias|possible values): ([^\]]*)\]")
 
@@ -33,7 +33,7 @@ class Argument:
 
 @dataclass
 class Command:
-    # With the binary, such as "lockctl members add".
+    # Includes the binary name, as in "lockctl members add".
     name: str
     about: list[str]
     usage: str
@@ -50,7 +50,7 @@ class Command:
 
 def read(binary: Path, *words: str) -> Command:
     """Returns the command with these words, and all commands below it."""
-    # Without variables and a terminal, the help is the same on each machine.
+    # Without environment variables or a terminal, the help is the same on every machine.
     text = subprocess.check_output(
         [binary, *words, "--help"], env={}, stdin=subprocess.DEVNULL, stderr=subprocess.STDOUT, encoding="utf-8"
     )

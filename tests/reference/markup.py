@@ -1,4 +1,4 @@
-"""Turns the plain text of a help into Markdown."""
+"""Turns plain help text into Markdown."""
 
 import re
 import textwrap
@@ -22,7 +22,7 @@ CODE = re.compile(
 
 
 def inline(text: str) -> str:
-    """Sets commands, flags and variables as code, and escapes the rest."""
+    """Formats commands, flags and variables as code, and escapes the rest."""
     text, result, end = unwrap(text), "", 0
     for match in CODE.finditer(text):
         result += f"{escape(text[end : match.start()])}`{match['quoted'] or match[0]}`"
@@ -66,6 +66,6 @@ def indented(text: str) -> str:
 
 
 def example(text: str) -> str:
-    """Makes a comment of the explanation in the second column, so that the reader can copy the command."""
+    """Turns the explanation in the second column into a comment, so that the reader can copy the command."""
     command, *explanation = re.split(r"(?<=\S)  |\n {20}", text, maxsplit=1)
     return "  # ".join([command, *map(unwrap, explanation)])

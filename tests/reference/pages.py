@@ -1,4 +1,4 @@
-"""Generates the manual's pages on commands and settings from the help of the binaries."""
+"""Generates the manual's command and settings pages from the binaries' help text."""
 
 import argparse
 import difflib
@@ -39,7 +39,7 @@ def commands_page(root: Command, settings: list[Argument]) -> Iterator[str]:
     yield f"# {root.name} command reference"
     yield NOTICE
     yield f"This page contains the `--help` text for every `{root.name}` command. {SEE_ALSO[root.name]}"
-    # The link to each flag that is described already. Several commands share many flags.
+    # Links to the flags that have already been described, because many flags are shared between commands.
     described = [(it, f"../settings.md#{it.name[2:]}") for it in settings]
     for command in [root, *root.descendants()]:
         yield from overview(command)
@@ -86,7 +86,7 @@ def overview(command: Command) -> Iterator[str]:
 
 
 def settings_page(settings: list[Argument]) -> Iterator[str]:
-    # A test of lock-server checks that this file has each key, with a valid value.
+    # A lock-server test checks that this file contains every key, with a valid value.
     example = (CHECKOUT / "lock-server/plumeria.toml.example").read_text()
     values = dict(re.findall(r"^#?([a-z-]+) = (.*)", example, re.MULTILINE))
     by_key = {it.name[2:]: it for it in settings}

@@ -1,4 +1,4 @@
-"""Callers count in a database under reservations, while services and primaries die and HAProxy drops answers.
+"""Callers increment database counters under reservations, while services and primaries die and HAProxy drops responses.
 
 The database has no fence, so only the reservations keep an update from being lost.
 """
@@ -23,7 +23,7 @@ CALLERS = 200
 LOCKS = 40
 UPDATES_BETWEEN_FAULTS = 200
 VARIABLES = {"PATH": os.environ["PATH"], "LOCK_CONFIG": "/dev/null"}
-# The status with which HAProxy replaces a tenth of the answers, after the service has executed their requests.
+# The status with which HAProxy replaces a tenth of the responses, after the service has executed the requests.
 DROPPED = 500
 HAPROXY = """
 global
@@ -92,7 +92,7 @@ class Setting:
         return found[-1]
 
     def ask(self, method: str, path: str) -> tuple[int, dict[str, Any]]:
-        """Repeats the request until a service answers it."""
+        """Retries the request until a service responds."""
         deadline, last = time.monotonic() + TIMEOUT, b""
         while not self.is_over and time.monotonic() < deadline:
             connection = http.client.HTTPConnection(self.members.host, self.ports[0], timeout=30)
@@ -179,6 +179,7 @@ def test_no_update_is_lost(tmp_path, pytestconfig):
         assert total == len(counters.updates), "updates are lost"
         assert all(earlier < later for earlier, later in counters.updates), "a token has not risen"
         assert DROPPED in setting.statuses and not setting.members.ended()
-        # The delayed take of a killed service can arrive after its repetition was freed. It ends with its term.
+        # A killed service's delayed reservation request can arrive after its retry has been released. That reservation
+        # expires at the end of its duration.
         print(len(setting.ask("GET", "reservations")[1]["reservations"]), "reservations are left to their terms")
         until(lambda: not setting.ask("GET", "locks")[1]["locks"], "all locks are free", seconds=30)

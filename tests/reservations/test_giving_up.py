@@ -41,7 +41,7 @@ def send(proxy: str, method: str, path: str) -> http.client.HTTPConnection:
 
 
 def ask(proxy: str, method: str, path: str) -> dict[str, Any] | None:
-    """The answer, or None if the request has failed."""
+    """The response, or None if the request failed."""
     with contextlib.suppress(OSError), contextlib.closing(send(proxy, method, path)) as connection:
         answer = connection.getresponse()
         if answer.status == 200:
@@ -61,5 +61,5 @@ def test_a_caller_that_gives_up_leaves_the_queue(tmp_path):
         until(lambda: ask(proxy, "POST", "reservations?name=a&holder=alice&for=1h"), "alice has the lock")
         with contextlib.closing(send(proxy, "POST", "reservations?name=a&holder=bob&for=1h&wait=60s")):
             until(lambda: waiters(proxy) == ["bob"], "bob waits")
-        # The limit is shorter than the wait, whose end would also empty the queue.
+        # This timeout is shorter than the wait, because the queue would also empty when the wait expires.
         until(lambda: not waiters(proxy), "bob leaves the queue", seconds=30)

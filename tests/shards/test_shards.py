@@ -43,7 +43,7 @@ def go_worker(directory: Path, shards: int) -> list[str]:
 
 
 class Crew:
-    """Workers that all append to one log, so its order is that of their events."""
+    """Workers that all append to one log, so it records their events in order."""
 
     def __init__(self, directory: Path, members: Members, shards: int):
         self.commands = {"python": python_worker(directory, shards), "go": go_worker(directory, shards)}
@@ -147,7 +147,7 @@ def test_only_the_shards_of_a_worker_that_comes_or_goes_move(crew: Crew, members
     until(lambda: view(members), "a new primary")
     assert crew.settle() == starts
 
-    # The first two workers are in Python and in Go, and so is each further pair.
+    # The first two workers are one Python and one Go worker, and so is each later pair.
     leaving, dying, hanging = crew.active[0:2], crew.active[2:4], crew.active[4:6]
     for worker in leaving:
         moving = list(crew.replay()[0].values()).count(worker.pid)

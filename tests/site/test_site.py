@@ -1,4 +1,4 @@
-"""Uses the built site in headless Chromium, as a reader without a network."""
+"""Browses the built site in headless Chromium, as an offline reader would."""
 
 import re
 import shutil
@@ -10,9 +10,9 @@ import pytest
 from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
 
 SITE = Path(__file__).resolve().parents[2] / "target/site"
-# Deadline of each wait. It is long, because the machine may be busy.
+# Timeout for each wait. It is generous because the machine may be busy.
 TIMEOUT_MS = 120_000
-# A right result must be among this number of first results, which fit on a phone's screen.
+# A correct result must be among this many top results, which is what fits on a phone screen.
 FIRST_RESULTS = 3
 # The text from a heading to the next one.
 SECTION_TEXT = """heading => {

@@ -22,7 +22,7 @@ from launcher import until
 JAVA = CHECKOUT / "clients/java"
 MAVEN = ["mvn", "-q", "-B"]
 LEASE_S = 8
-# The replacements that make it an application of Spring Boot 3.
+# The replacements that turn it into a Spring Boot 3 application.
 BOOT_3 = {
     ">4.2.1<": ">3.5.16<",
     ">7.12.0<": ">6.10.0<",

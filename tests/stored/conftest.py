@@ -1,4 +1,4 @@
-"""Gives each test a copy of a fixture, and today's programs to open it."""
+"""Gives each test a copy of a fixture, and the current binaries to open it with."""
 
 import contextlib
 import tempfile

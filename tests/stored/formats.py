@@ -4,7 +4,7 @@ import re
 import struct
 from pathlib import Path
 
-# The offsets of the control record's four copies, for each format of the log.
+# The offsets of the control record's four copies, for each log format.
 CONTROL_OFFSETS = {2: (0x4000, 0x9000, 0xE000, 0x13000), 3: (0x40000, 0x50000, 0x60000, 0x70000)}
 CONTROL_HEADER_BYTES = 512
 # In postcard: `Some`, round 0, the proposer, its incarnation, and the number of a later view.

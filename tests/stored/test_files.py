@@ -1,4 +1,4 @@
-"""The stores of yfs keep their files. yfs/tests/fixtures has those of the versions before 0.1.3."""
+"""yfs stores keep their files. The fixtures for versions before 0.1.3 are in yfs/tests/fixtures."""
 
 import os
 import shutil

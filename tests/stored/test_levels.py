@@ -1,4 +1,4 @@
-"""Every store rises to level 10 by itself, and keeps its kind of tokens."""
+"""Every store advances to level 10 automatically, and keeps its kind of tokens."""
 
 import json
 from collections.abc import Callable
@@ -21,7 +21,7 @@ def test_a_store_rises_to_level_10_with_its_kind_of_tokens(copy_of: Callable[...
     cluster.serve()
     tokens = [json.loads(cluster.lockctl("reserve", "new/reserved", "--as=ann", "--forever", "--json"))["token"]]
 
-    # A later view begins with another op than the one that raises the level.
+    # A later view starts with a different op from the one that raises the level.
     cluster.stop(cluster.running)
     cluster.serve()
     tokens.append(next_token(cluster, "new/lock"))

@@ -1,4 +1,4 @@
-"""The stores and backups of the lock service show today what their own version showed."""
+"""The lock service's stores and backups show the same contents now as under the version that wrote them."""
 
 import json
 from collections.abc import Callable
@@ -27,7 +27,7 @@ STORES = {
     "0.1.7-reservations": {"level 10", "snapshot 11", "backup 2", "flushed"},
     "0.1.7-ring": {"level 10", "current-memory"},
 }
-# What the listings of a store must mention, so that the comparison with them proves something.
+# What a store's listings must mention for the comparison to prove anything.
 MENTIONS: dict[str, list[tuple[str, str, object]]] = {
     "0.1.0-ring": [("locks", "name", "early/other")],
     "0.1.1-values": [("locks", "value", "here")],

@@ -1,4 +1,4 @@
-"""Writes one fixture with the programs of the version that its name begins with. See README.md."""
+"""Writes one fixture, using the binaries of the version that its name starts with. See README.md."""
 
 import contextlib
 import json
@@ -21,7 +21,7 @@ from cluster import FIXTURES, LISTINGS, Cluster
 from formats import VOTE_IN_ROUND_0, Store
 from launcher import until
 
-# Makes a program see pages of 64 KiB.
+# Makes a process see 64 KiB pages.
 LARGE_PAGES = """
 #include <unistd.h>
 long __sysconf(int name);
@@ -30,7 +30,7 @@ long sysconf(int name) { return name == _SC_PAGESIZE ? 65536 : __sysconf(name); 
 
 
 class Writer:
-    """Knows the version's programs, and the directory that becomes the fixture."""
+    """Holds the version's binaries and the directory that becomes the fixture."""
 
     def __init__(self, programs: Path, directory: Path, stack: contextlib.ExitStack) -> None:
         self.programs, self.directory, self.stack = programs, directory, stack
@@ -47,7 +47,7 @@ class Writer:
         return flag in subprocess.check_output([self.programs / "lockctl", "run", "--help"], text=True)
 
     def add_client(self, cluster: Cluster, *words: str) -> None:
-        """Adds a session that holds or waits. Its process ends with the PID namespace."""
+        """Adds a session that holds or waits for a lock. Its process dies with the PID namespace."""
         count = len(cluster.listing("sessions"))
         command = [str(self.programs / "lockctl"), "run", "--lease=1h", *words, "--", "sleep", "1h"]
         subprocess.Popen(command, cwd=self.directory, env=cluster.client_variables, stderr=subprocess.DEVNULL)
@@ -83,7 +83,7 @@ class Writer:
 
 
 def use_tls(writer: Writer, cluster: Cluster) -> None:
-    """Gives sessions and marks the owner `shop`. The certificates stay outside the fixture."""
+    """Makes `shop` the owner of sessions and marks. The certificates stay outside the fixture."""
     tls = writer.stack.enter_context(tempfile.TemporaryDirectory())
     cluster.output("lock-server", "certs", tls, "--member=1", "--client=shop")
     for variables, prefix, name in (
@@ -161,7 +161,7 @@ def epoch(writer: Writer) -> None:
 
 
 def diverged(writer: Writer) -> None:
-    """Member 1 has entries that the cluster has lost, because member 2 went back to a copy of its directory."""
+    """Member 1 has entries that the cluster has lost, because member 2 was rolled back to a copy of its directory."""
     cluster = writer.cluster(3)
     cluster.serve()
     cluster.kill(3)
@@ -197,7 +197,7 @@ def restore_after_loss(writer: Writer) -> Cluster:
 
 
 def restored(writer: Writer) -> None:
-    """The first member of a restored cluster, which still waits for the others."""
+    """The first member of a restored cluster, still waiting for the others."""
     cluster = restore_after_loss(writer)
     shutil.rmtree(cluster.data(3))
     cluster.start([1])

@@ -1,4 +1,4 @@
-"""The programs, packages and drivers that tests use."""
+"""The binaries, packages and drivers that tests use."""
 
 import os
 import subprocess
@@ -7,7 +7,8 @@ from pathlib import Path
 CHECKOUT = Path(__file__).resolve().parents[2]
 # prepare.py sets both variables.
 TARGET = Path(os.environ["CARGO_TARGET_DIR"])
-# This run's own copies of the programs and native modules. The directory is also in PATH, and a later run removes it.
+# This run's private copies of the binaries and native modules. The directory is also in PATH, and a later run removes
+# it.
 PROGRAMS = Path(os.environ["PROGRAMS_OF_RUN"])
 DRIVERS = PROGRAMS / "drivers"
 LANGUAGES = ("rust", "python", "node", "go", "java")

@@ -1,4 +1,4 @@
-"""Starts and stops real members for the suites in Python."""
+"""Starts and stops real members for the Python suites."""
 
 import contextlib
 import random
@@ -38,13 +38,13 @@ class Members:
     """Members 1, 2, ... with one port each. They keep their addresses and their data between starts."""
 
     def __init__(self, directory: Path, ports: Iterable[int], witness: int | None = None) -> None:
-        # No other program uses a random loopback address, so none takes the port of a dead member.
+        # No other process uses this random loopback address, so none can take a dead member's port.
         self.host = "127." + ".".join(str(random.randint(2, 254)) for _ in range(3))
         self.addresses = {member: f"{self.host}:{port}" for member, port in enumerate(ports, 1)}
         self.endpoints = ",".join(self.addresses.values())
         self.list = ",".join(f"{n}={it}{'/witness' if n == witness else ''}" for n, it in self.addresses.items())
         self.directory, self.witness = directory, witness
-        # A member that ends by itself stays here until `stop` or its next start.
+        # A member that exits on its own stays here until `stop` or its next start.
         self.running: dict[int, subprocess.Popen[bytes]] = {}
 
     def data(self, member: int) -> Path:
@@ -62,7 +62,7 @@ class Members:
         self.running[member] = spawn([program, *self.flags(member), *flags], self.log(member), env=variables)
 
     def stop(self, members: Iterable[int], how: signal.Signals = signal.SIGKILL) -> None:
-        """Signals all these members before it waits for their ends."""
+        """Signals all these members first, and then waits for them to exit."""
         processes = {member: self.running[member] for member in members}
         for process in processes.values():
             process.send_signal(how)
@@ -84,5 +84,5 @@ class Members:
             process.send_signal(signal.SIGCONT)
 
     def ended(self) -> set[int]:
-        """The members that have ended by themselves."""
+        """The members that have exited on their own."""
         return {member for member, process in self.running.items() if process.poll() is not None}

@@ -1,6 +1,7 @@
 """A pytest plugin that builds the binaries and the Python package, and makes the tests use them.
 
-It works at import time, because pytest next loads the package's own plugin and the conftest.py files, which need both.
+It does this at import time, because pytest goes on to load the package's own plugin and the conftest.py files, which
+need both.
 """
 
 import os

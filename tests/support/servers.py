@@ -19,7 +19,7 @@ from launcher import Members, free_ports, spawn, until
 
 
 class Missing(Exception):
-    """A program is not installed."""
+    """A required binary is not installed."""
 
 
 def find(*names: str, directories: tuple[str, ...] = ("/usr/sbin",)) -> str:
@@ -31,7 +31,7 @@ def find(*names: str, directories: tuple[str, ...] = ("/usr/sbin",)) -> str:
 
 
 def clean_environment(**variables: str) -> dict[str, str]:
-    """No variable of the user may lead a program to another server."""
+    """The user's environment variables must not point a process at another server."""
     kept = ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH")
     return {key: os.environ[key] for key in kept if key in os.environ} | variables
 
@@ -105,7 +105,7 @@ def postgresql() -> Iterator[str]:
 
 @contextlib.contextmanager
 def pgbouncer(target: str) -> Iterator[str]:
-    """Pools the transactions to the URL of `postgresql`. Returns the pool's URL."""
+    """Starts a transaction pool in front of the URL from `postgresql`. Returns the pool's URL."""
     import psycopg
 
     command = [find("pgbouncer"), "pgbouncer.ini"]
@@ -134,7 +134,7 @@ def pgbouncer(target: str) -> Iterator[str]:
 
 @contextlib.contextmanager
 def mysql(program: str) -> Iterator[dict[str, Any]]:
-    """Starts `mysqld` or `mariadbd`. Returns the arguments of a connection."""
+    """Starts `mysqld` or `mariadbd`. Returns the connection arguments."""
     import pymysql
 
     server = find(program)
@@ -152,7 +152,7 @@ def mysql(program: str) -> Iterator[dict[str, Any]]:
         else:
             _prepare([*command, "--initialize-insecure"], log)
             command += ["--mysqlx=OFF", "--skip-log-bin"]
-            # The proxy of the scenarios reads the statements.
+            # The scenarios' proxy needs to read the statements.
             command += ["--tls-version="]
         command += [
             "--bind-address=127.0.0.1",
@@ -199,7 +199,7 @@ def seaweedfs() -> Iterator[dict[str, str]]:
 
     def probe() -> None:
         direct.open(f"http://127.0.0.1:{http['s3']}/status", timeout=5).close()
-        # Each directory of the filer below /buckets is a bucket.
+        # Each filer directory under /buckets is a bucket.
         bucket = f"http://127.0.0.1:{http['filer']}/buckets/bank/"
         direct.open(urllib.request.Request(bucket, method="POST"), timeout=5).close()
 
@@ -220,7 +220,7 @@ def seaweedfs() -> Iterator[dict[str, str]]:
                     "NO_PROXY": "127.0.0.1",
                 }
         finally:
-            # No flag moves these sockets.
+            # There is no flag to relocate these sockets.
             for part, port in grpc.items():
                 Path(f"/tmp/seaweedfs-{part}-grpc-{port}.sock").unlink(missing_ok=True)
 
@@ -252,7 +252,7 @@ def prometheus(rules: Path, target: int | None) -> Iterator[str]:
 
 
 class LockCluster(Members):
-    """Members that can lose their data and return at the same addresses."""
+    """Members that can lose their data and come back at the same addresses."""
 
     def start(self, *members: int, program: str = "lock-server") -> None:
         for member in members or self.addresses:

@@ -1,6 +1,6 @@
-"""Compares the output that a page shows with the output of a program.
+"""Compares the output shown on a page with a command's actual output.
 
-Numbers, durations, hexadecimal ids, the names of host and user, and the widths of columns may differ.
+Numbers, durations, hexadecimal ids, host and user names, and column widths may differ.
 """
 
 import re
@@ -8,7 +8,7 @@ import socket
 from pathlib import Path
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
-# A test sets the variable USER of its programs to this name.
+# Tests set USER to this name for the commands that they run.
 USER = "reader"
 DURATION = r"\b\d+(\.\d+)? ?(ns|µs|ms|s|min|m|h|days?|d)( \d+ ?(s|min|m|h))?\b"
 NUMBER = r"\b[0-9a-f]{12,}\b|\d+(\.\d+)*"
@@ -17,7 +17,7 @@ WAIT_REPORT = "lockctl: waiting for "
 
 
 def assert_shown(page: str, after: str, printed: str) -> None:
-    """Asserts that `printed` has the lines of `block_after`, in order. Other lines can lie between them."""
+    """Asserts that `printed` contains the lines of `block_after` in order, possibly with other lines in between."""
     shown = block_after(page, after)
     remaining = iter(comparable(printed).splitlines())
     for line in comparable(shown).splitlines():

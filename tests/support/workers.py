@@ -1,6 +1,7 @@
-"""Lets a suite run in worker processes of pytest-xdist, if necessary in namespaces of their own.
+"""Lets a suite run in pytest-xdist workers, in their own namespaces if necessary.
 
-The main process then runs no test. It keeps the machine's network, so it builds and downloads what the workers need.
+The main process then runs no tests. It keeps access to the machine's network, so it builds and downloads what the
+workers need.
 """
 
 import os
@@ -11,7 +12,7 @@ import sys
 
 import pytest
 
-# A network without a way out, private mounts, and processes that end with the worker. This needs no root.
+# An isolated network, private mounts, and processes that die with the worker. This does not need root.
 UNSHARE = ["unshare", "--map-root-user", "--mount-proc", "--net", "--pid", "--fork", "--kill-child"]
 
 

@@ -1,4 +1,6 @@
-"""The output in docs/operate that needs more than a `console` block offers, and that no test in tests/hosts sees."""
+"""Checks the output in docs/operate that needs more than a `console` block can offer, and that tests/hosts does not
+cover.
+"""
 
 import contextlib
 import os
@@ -30,7 +32,7 @@ def lockctl(cluster: LockCluster, arguments: str) -> list[str]:
 
 
 def await_shown(page: str, after: str, attempt: Callable[[], str]) -> None:
-    """Repeats `attempt` until it returns the block after these words. A pause of the machine can spoil an attempt."""
+    """Repeats `attempt` until it returns the block after these words, because a machine stall can spoil an attempt."""
     deadline = time.monotonic() + TIMEOUT
     while time.monotonic() < deadline:
         with contextlib.suppress(AssertionError):
@@ -57,7 +59,7 @@ def server() -> Iterator[LockCluster]:
 
 @pytest.fixture
 def members() -> Iterator[LockCluster]:
-    """Three members that have not started. Their data is on a disk, because the status names the medium."""
+    """Three members that have not been started. Their data is on disk, because the status output shows the medium."""
     with tempfile.TemporaryDirectory(dir=cache("transcripts")) as directory:
         cluster = LockCluster(Path(directory), free_ports(3))
         yield cluster
@@ -143,7 +145,7 @@ def test_the_status_reports_a_deleted_data_directory(members: LockCluster) -> No
 
     members.start()
     until(lambda: members.lockctl("members", "wait").returncode == 0, "all members")
-    # The member can create a file of its history meanwhile.
+    # The member can create a history file in the meantime.
     shutil.rmtree(members.data(3), ignore_errors=True)
     await_shown("operate/members", "## A data directory was deleted", status)
 

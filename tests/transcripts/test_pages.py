@@ -26,7 +26,7 @@ def test_the_page_shows_the_real_output(page: str, tmp_path: Path) -> None:
     has_periods = any(re.search("--schedule|--once-per", step.command) for step in steps)
     first_minute = time.gmtime().tm_min
     found = differences(steps, tmp_path / "first")
-    # A job's next period can begin at a full minute. The job then runs where the page shows that it is skipped.
+    # A job's next period can begin on the minute, in which case the job runs where the page shows it being skipped.
     if found and has_periods and time.gmtime().tm_min != first_minute:
         found = differences(steps, tmp_path / "second")
     if found:

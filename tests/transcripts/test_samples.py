@@ -1,8 +1,8 @@
 """Checks the samples of the README, and of all pages except the internals and the generated help.
 
-Samples in a programming language have their tests in TESTS. In all other samples, `lockctl` and `lock-server` must
-accept their arguments, and some shell samples also run here. test_pages.py runs those in the language `console`. The
-rest need root, other hosts or a build, or are tested with their feature.
+Samples in a programming language are tested by the files in TESTS. In all other samples, `lockctl` and `lock-server`
+must accept their arguments, and some shell samples also run here. test_pages.py runs the `console` samples. The rest
+need root, other hosts or a build, or are tested with their feature.
 """
 
 import os

@@ -1,7 +1,7 @@
-"""Runs the `console` blocks of a page in one Bash, in an empty directory, beside a new cluster.
+"""Runs a page's `console` blocks in a single Bash process, in an empty directory, against a new cluster.
 
 - A line that begins with `$ ` is a command, and a backslash continues it. The lines below it are its output.
-- Numbers, durations, hexadecimal ids, the names of host and user, and the widths of columns may differ.
+- Numbers, durations, hexadecimal ids, host and user names, and column widths may differ.
 - A command may fail only if it prints something, or if `echo $?` follows. That status must be exact.
 - Each `./program` is a stand-in, which prints `[output of ./program ARGUMENTS]`.
 - After `lockctl run ... -- ./program &`, the next command starts when that job holds its lock or waits for it. The job

@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from launcher import TIMEOUT, until
 from members import Cluster, Version
 
-# Exit statuses of lockctl.
+# lockctl exit statuses.
 UNAVAILABLE, IN_USE, LOST = 69, 75, 76
 
 
@@ -33,7 +33,9 @@ class Holder:
 
 
 class Load:
-    """A client of each version uses one lock again and again. Each use writes its token at its start and its end."""
+    """One client of each version acquires the same lock repeatedly, and writes its token at the start and end of each
+    acquisition.
+    """
 
     def __init__(self, cluster: Cluster, versions: tuple[Version, Version]) -> None:
         self.cluster = cluster
@@ -58,7 +60,7 @@ class Load:
             for worker in self.workers:
                 if worker.done():
                     worker.result()
-            # The first use may have begun before this check.
+            # The first acquisition may have begun before this check.
             return all(self.uses[version] >= count + 2 for version, count in before.items())
 
         until(all_were_granted, "grants to the clients of both versions")

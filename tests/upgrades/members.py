@@ -1,4 +1,4 @@
-"""Three real members, each of which can run another version on its data directory."""
+"""Three real members, each of which can run a different version on its data directory."""
 
 import json
 import os
@@ -24,7 +24,7 @@ class Cluster(Members):
     def __init__(self, directory: Path, operator: Version, witness: int | None) -> None:
         super().__init__(directory, [9100 + member for member in ALL], witness)
         self.operator = operator
-        # No setting of the user may lead a client to another cluster.
+        # The user's settings must not point a client at another cluster.
         self.variables = {"PATH": os.environ["PATH"], "LOCK_CONFIG": os.devnull, "LOCK_ENDPOINTS": self.endpoints}
 
     def unpack(self, fixture: str) -> None:
@@ -58,7 +58,7 @@ class Cluster(Members):
         return result.stdout
 
     def status(self) -> Any:
-        """Returns the status of the cluster, or `None` if it does not serve."""
+        """Returns the cluster's status, or `None` if it is unavailable."""
         result = self.lockctl("--connect-timeout=1s", "status", "--json")
         if result.returncode != 0:
             return None

@@ -38,7 +38,7 @@ class Upgrade:
     load: Load
 
     def check(self) -> None:
-        """Checks that the cluster serves, has forgotten nothing, and has the same state on all replicas."""
+        """Checks that the cluster is available, has lost nothing, and has the same state on all replicas."""
         self.cluster.settle()
         self.holdings.check()
         self.load.check()
@@ -78,7 +78,7 @@ class Upgrade:
 def under_load(
     old: Version, new: Version, first: Version, witness: int | None = None, fixture: str | None = None
 ) -> Iterator[Upgrade]:
-    """Starts the version `first` on all members, with empty directories or those of a fixture."""
+    """Starts version `first` on all members, with either empty directories or a fixture's."""
     with contextlib.ExitStack() as stack:
         # /tmp can be on tmpfs, where a member rejects a fixture's store.
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(dir=builds.cache("upgrades"))))

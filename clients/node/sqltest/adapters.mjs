@@ -37,7 +37,7 @@ const sqliteMethod = (statement) => (statement.startsWith('SELECT') ? 'all' : 'r
 const begin = (connection) => connection.query('BEGIN').then(() => connection);
 
 /**
- * Keeps a transaction open that ends with its callback, and gives it the methods `commit` and `rollback`.
+ * Keeps a callback-scoped transaction open, and adds `commit` and `rollback` methods to it.
  * @param {(work: (tx: any) => Promise<unknown>) => PromiseLike<unknown>} transaction
  */
 export const held = (transaction) =>
@@ -113,7 +113,7 @@ export const ADAPTERS = {
 
   async postgres_js(name = 'postgres') {
     const db = (await import(name)).default(url, { prepare: !process.env.PGBOUNCER, onnotice: ignore });
-    // Without a timeout, version 3 waits forever for a connection that has died in a statement.
+    // Without a timeout, version 3 waits forever for a connection that died in the middle of a statement.
     return { db, run: (tx, sql) => tx.unsafe(sql).execute(), close: () => db.end({ timeout: 1 }),
       transact: (tx, work) => (tx.savepoint ?? tx.begin)(work), stream: (tx, sql) => tx.unsafe(sql).cursor(100), copy: (tx, sql) => tx.unsafe(sql).writable() };
   },

@@ -1,4 +1,4 @@
-// Tests that the lines of the scenarios cannot express. They need an empty PostgreSQL database.
+// Tests that cannot be written as scenario scripts. They need an empty PostgreSQL database.
 
 import assert from 'node:assert/strict';
 import { AsyncLocalStorage } from 'node:async_hooks';
@@ -26,7 +26,7 @@ after(() => pool.end());
 
 const nothing = () => {};
 /**
- * Opens a database in memory with the oldest supported better-sqlite3. The scenarios have the newest.
+ * Opens an in-memory database with the oldest supported better-sqlite3. The scenarios use the newest.
  * @returns {import('better-sqlite3').Database}
  */
 const openSqlite = () => new (createRequire(import.meta.url)('better-sqlite3-oldest'))();
@@ -75,7 +75,7 @@ test('an error names the highest supported version of a library whose internals 
   const transaction = (body) => body({});
   /** @type {[string, object][]} */
   const clients = [
-    // A client of Prisma 8 has none of the methods of version 7.
+    // A Prisma 8 client has none of the methods of version 7.
     ['Prisma up to version 7', { orm: {}, sql: {}, transaction, connect: nothing }],
     ['Prisma up to version 7', { $queryRawUnsafe: nothing, $connect: nothing }],
     ['Kysely up to version 0.29', { selectFrom: nothing }],

@@ -1,4 +1,4 @@
-// Runs the lines of the scenarios in tests/fencing. The argument names the adapter.
+// Runs the scenario scripts in tests/fencing, line by line. The argument selects the adapter.
 
 import { read, readSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';

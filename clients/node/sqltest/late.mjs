@@ -1,4 +1,5 @@
-// Statements that come too late for their transaction. It needs an empty PostgreSQL database. The argument names the adapter.
+// Tests statements that are sent too late for their transaction. Needs an empty PostgreSQL database. The argument
+// selects the adapter.
 
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
@@ -26,7 +27,7 @@ const nothing = () => {};
 const writes = async () => (await admin.query('SELECT who FROM writes')).rows.map((row) => row.who);
 /** @param {string} who */
 const write = (who) => `INSERT INTO writes VALUES ('${who}')`;
-/** The guide sets this for the role, and to 10 s. */
+/** The guide sets this on the role instead, with a value of 10 s. */
 const IDLE_TIMEOUT = 'SET LOCAL idle_in_transaction_session_timeout = 300';
 const IN_TRANSACTION = "SELECT FROM pg_stat_activity WHERE datname = current_database() AND state LIKE 'idle in%'";
 
@@ -75,7 +76,7 @@ test('a statement after a successful block is refused, also before the commit', 
   let refused;
   const leaked = await fenced(db, lock, async (tx) => {
     await send(tx, write('block'));
-    // The check of the fence needs a round trip, so this precedes the commit.
+    // The fence check takes a round trip, so this runs before the commit.
     refused = assert.rejects(new Promise(setImmediate).then(() => send(tx, write('late'))));
     return { tx };
   });
@@ -84,7 +85,7 @@ test('a statement after a successful block is refused, also before the commit', 
   assert.deepEqual(await writes(), ['block']);
 });
 
-// One connection does not come back after its end.
+// A single connection does not reconnect once it is closed.
 for (const wait of adapter === 'pg_client' ? [] : [untilTheTimeout, pauseUntilTheTimeout]) {
   test(`a holder writes nothing after the idle timeout: ${wait.name}`, async (t) => {
     const { db, send, lock } = await open(t);
@@ -106,7 +107,7 @@ for (const wait of adapter === 'pg_client' ? [] : [untilTheTimeout, pauseUntilTh
 }
 
 /**
- * By adapter, a client whose transactions bypass the guard.
+ * For each adapter, a client whose transactions bypass the guard.
  * @type {Record<string, (db: any) => object>}
  */
 const WRAPPERS = {

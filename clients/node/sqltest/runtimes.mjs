@@ -1,4 +1,4 @@
-// Takes a lock and fences a write in Bun or Deno. It needs an empty PostgreSQL database.
+// Acquires a lock and fences a write in Bun or Deno. Needs an empty PostgreSQL database.
 
 import assert from 'node:assert/strict';
 import process from 'node:process';

@@ -91,7 +91,7 @@ function use(id) {
 }
 
 /**
- * Lets `run` call a block, which executes commands until `release` or `finish`.
+ * Has `run` start a critical section, which executes commands until `release` or `finish`.
  * @param {string} id
  * @param {(work: (lock: import('plumeria').Lock) => Promise<void>) => Promise<unknown>} run
  */

@@ -1,4 +1,4 @@
-// The parts of docs/clients/contract.md that are special in Node. tests/conformance checks the others.
+// The Node-specific parts of docs/clients/contract.md. tests/conformance checks the rest.
 
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
@@ -28,7 +28,7 @@ test('token is an enumerable own property, and each way to read it gives the nex
     (lock) => structuredClone(lock).token,
     (lock) => Number(/token: (\d+)/.exec(inspect(lock))?.[1]),
   ];
-  // The token of a released lock shows its grant without any effect.
+  // A released lock's token identifies its grant, and reading it has no side effects.
   const grant = async (/** @type {boolean | undefined} */ cache) => (await locks.request(name, { cache }, (lock) => lock)).token;
   assert.equal(await grant(true), await grant(undefined));
   for (const read of reads) {
@@ -85,7 +85,7 @@ test('a close waits for all callbacks but those that await it', async ({ open, o
   for (const close of closes) {
     /** @type {string[]} */
     const steps = [];
-    // After a close that has waited in vain, the lock would stay taken for an hour.
+    // If the close timed out, the lock would stay held for an hour.
     const locks = await open({ lease: 3_600_000, onRevoke: () => steps.push('hook') });
     const working = locks.request(`${name}/working`, async (lock) => {
       steps.push('entered');

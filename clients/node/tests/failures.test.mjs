@@ -1,4 +1,4 @@
-// A failure of the program leaves the caller with its lock or with nothing.
+// After an application error, the caller either holds its lock or holds nothing.
 
 import assert from 'node:assert/strict';
 import { createReadStream } from 'node:fs';
@@ -68,9 +68,9 @@ test('errors leave no lock and a working client with a hook', (context) => check
 test('a stack overflow at any depth leaves no lock, and lets the process end', async ({ program }) => {
   const lines = await program(`
     const locks = await connect({ cache: true });
-    // Node itself reports some overflows in its handler of rejections.
+    // Node itself reports some overflows from its rejection handler.
     process.on('unhandledRejection', () => {});
-    // Calls the function at each depth, from the end of the stack upwards.
+    // Calls the function at every stack depth, starting at the limit and working back.
     async function nearTheEnd(call) {
       const results = [];
       const descend = () => {

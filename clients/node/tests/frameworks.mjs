@@ -33,7 +33,7 @@ async function project(tools, files) {
   for (const [file, text] of Object.entries({ 'package.json': '{}', ...files })) writeFileSync(join(cwd, file), text);
 
   /**
-   * Runs a program, which must end by itself.
+   * Runs a command, which must exit on its own.
    * @param {string} command
    * @returns {Promise<{ status: unknown, output: string }>}
    */
@@ -57,7 +57,7 @@ for (const jest of JESTS) {
   const command = `jest --config '{"transform":{}}' --no-watchman`;
 
   test(`${jest} runs requests with signals, and ends with all locks free`, async ({ locks, name }) => {
-    // A lease of an hour shows that the locks were given back.
+    // The one-hour lease proves that the locks were released and did not just expire.
     const text = `
       const { LockTimeoutError, connect } = require('plumeria');
       const NAME = '${name}/' + require('node:path').basename(__filename);

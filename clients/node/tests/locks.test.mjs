@@ -36,7 +36,7 @@ test('a timeout names the holder of a lock or permit, but a try does not', async
   for (const acquire of forms) {
     /** @type {any} */
     let error;
-    // A loaded host can miss the time limit of the lookup.
+    // On a busy host, the lookup can time out.
     await until(async () => (error = await acquire(200).catch((caught) => caught)).holder);
     assert(error instanceof LockTimeoutError && !error.unavailable);
     assert.deepEqual(error.holder, { client, host, pid });

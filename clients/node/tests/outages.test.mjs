@@ -1,4 +1,5 @@
-// Uses with an outage grace (C14), as far as the conformance suite cannot see them. sqltest/checks.mjs has the fence.
+// Acquisitions with a grace period (C14), where the conformance suite cannot observe them. sqltest/checks.mjs covers
+// the fence.
 
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
@@ -8,7 +9,7 @@ import { ONCE, TIMEOUT, cluster, never, test } from './support.mjs';
 const GRACE = { outageGrace: 3_600_000 };
 
 /**
- * Stops the cluster until the test ends, and waits until the uses of this client are suspended.
+ * Stops the cluster for the rest of the test, and waits until this client's guards are suspended.
  * @param {import('plumeria').Client} locks
  * @param {import('./support.mjs').Context} context
  */

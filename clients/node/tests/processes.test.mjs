@@ -1,5 +1,5 @@
-// Worker threads, blocked event loops and the end of a program. A lease of an hour shows that a lock was given back and
-// has not just expired.
+// Worker threads, blocked event loops and process exit. The one-hour lease proves that a lock was released and did not
+// just expire.
 
 import assert from 'node:assert/strict';
 import { once } from 'node:events';

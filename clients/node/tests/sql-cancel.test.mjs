@@ -1,4 +1,4 @@
-// The cancellation of a failed block's statement, with mocks of the drivers.
+// Cancelling the statement of a failed critical section, tested with mock drivers.
 
 import assert from 'node:assert/strict';
 import { EventEmitter } from 'node:events';

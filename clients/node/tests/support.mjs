@@ -1,4 +1,4 @@
-// What all suites share. Clients, programs and lockctl find the suite's cluster through LOCK_ENDPOINTS.
+// Helpers shared by all suites. Clients, child processes and lockctl find the suite's cluster through LOCK_ENDPOINTS.
 
 import assert from 'node:assert/strict';
 import { execFileSync, spawn } from 'node:child_process';
@@ -18,7 +18,7 @@ export const TIMEOUT = 60_000;
 export const CHECKOUT = join(import.meta.dirname, '../../..');
 export const GUIDE = 'docs/clients/node.md';
 export const YEAR = 365 * 86_400_000;
-/** A period of which no boundary falls into the tests. */
+/** A period chosen so that no boundary falls within the test run. */
 export const ONCE = { period: YEAR, offset: (Date.now() - YEAR / 2) % YEAR };
 
 for (const variable of Object.keys(process.env)) {
@@ -85,7 +85,7 @@ export class Program {
     return value;
   }
 
-  /** Checks that the program ends by itself with this status. Returns its last lines. */
+  /** Checks that the process exits on its own with this status. Returns its last lines of output. */
   async finish(status = 0) {
     const lines = await Array.fromAsync(this.#lines);
     assert.deepEqual([(await this.#ended)[0], status ? '' : this.#errors], [status, '']);
@@ -117,7 +117,7 @@ export const waiters = (client, name, count) => until(async () => (await client.
 export const isFree = async (client, name) => (await client.inspect(name)).holders.length === 0;
 
 /**
- * Blocks the event loop until lockctl has ended.
+ * Blocks the event loop until lockctl exits.
  * @param {string[]} words
  */
 export const lockctl = (...words) => execFileSync('lockctl', words, { encoding: 'utf8', stdio: 'pipe' });
@@ -132,7 +132,7 @@ export const force = ({ name, token }) => lockctl('force-release', '--now', `--t
 export const never = () => assert.fail('the callback was called');
 
 /**
- * Returns the blocks of code on a page.
+ * Returns the code blocks on a page.
  * @param {string} page
  */
 export function examples(page, language = 'js') {
@@ -141,7 +141,7 @@ export function examples(page, language = 'js') {
 }
 
 /**
- * Returns the block of code on a page that contains the marker.
+ * Returns the page's code block that contains the marker.
  * @param {string} page
  * @param {string} marker
  */

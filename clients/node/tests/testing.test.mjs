@@ -1,4 +1,4 @@
-// The cluster for the tests of a program.
+// The test cluster that applications use in their own tests.
 
 import assert from 'node:assert/strict';
 import { existsSync } from 'node:fs';

@@ -1,4 +1,4 @@
-// The rules of the Web Locks API that the library keeps.
+// The Web Locks API rules that the library follows.
 
 import assert from 'node:assert/strict';
 import { AsyncLocalStorage } from 'node:async_hooks';

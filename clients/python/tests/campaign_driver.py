@@ -23,9 +23,9 @@ KINDS = {
     "closed": plumeria.Closed,
 }
 
-# The use under each id, and the function that ends it.
+# Maps each id to its acquisition and the function that releases it.
 uses: dict[str, tuple[plumeria.Held | plumeria.Permit, Callable[[], None]]] = {}
-# Passes commands to the blocks of `enter` and `job`, by their id.
+# Passes commands to the critical sections of `enter` and `job`, keyed by id.
 entered: dict[str, queue.SimpleQueue[str]] = {}
 settings = dict(pair.split("=", 1) for pair in sys.argv[4:])
 losses: list[plumeria.LockLost] = []
@@ -71,7 +71,7 @@ def seconds(time_ms: str) -> float | None:
 
 
 def options() -> dict[str, Any]:
-    """The options of each use."""
+    """The options for every acquisition."""
     grace_ms = int(settings.get("grace_ms", "0"))
     return {"outage_grace": grace_ms / 1000} if grace_ms else {}
 
@@ -226,7 +226,9 @@ def job(key: str, name: str, period_ms: str) -> str:
 def run_block(
     key: str, run: Callable[[Callable[[plumeria.Held], None]], object]
 ) -> str:
-    """Lets `run` call a block, which executes commands until `release` or `finish`."""
+    """Has `run` start a critical section, which executes commands until `release` or
+    `finish`.
+    """
     command = None
 
     def work(held: plumeria.Held) -> None:
@@ -347,5 +349,5 @@ for line in sys.stdin:
 with output:
     with contextlib.suppress(plumeria.PlumeriaError):
         client.close()
-    # Open commands must not answer any more.
+    # Pending commands must not send any more replies.
     os._exit(0)

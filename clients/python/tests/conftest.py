@@ -8,8 +8,8 @@ from support import Script
 import plumeria
 from plumeria.testing import Cluster
 
-# These files need large packages, or run the tests of other projects. They run only if
-# the command line names them.
+# These files need large packages or run other projects' tests, so they run only when
+# listed on the command line.
 collect_ignore = [
     f"test_{it}.py" for it in ("cpython", "frameworks", "servers", "tooz")
 ]
@@ -24,7 +24,7 @@ def empty_directory(tmp_path_factory):
 
 @pytest.fixture(scope="session", autouse=True)
 def cluster():
-    """All clients, programs and lockctl find this cluster through LOCK_ENDPOINTS."""
+    """All clients, scripts and lockctl find this cluster through LOCK_ENDPOINTS."""
     for variable in [name for name in os.environ if name.startswith("LOCK_")]:
         del os.environ[variable]
     with Cluster() as cluster:
@@ -59,7 +59,7 @@ def other():
 
 @pytest.fixture
 def script(name, tmp_path):
-    """Starts Python programs, which find the name of the test's lock in NAME."""
+    """Starts Python scripts, which find the test's lock name in NAME."""
     started = []
 
     def start(text):

@@ -12,7 +12,7 @@ import plumeria
 
 # Longest wait for something that must happen, in seconds.
 TIMEOUT = 60
-# A timeout that must end with "in use". It includes the first answer of the cluster.
+# A timeout that must produce "in use", so it allows time for the cluster's first reply.
 BRIEF = 2
 
 
@@ -56,7 +56,7 @@ def is_free(client, name):
 
 
 def suspended(held):
-    """Unlike `held.valid`, this does not count as a read by the program."""
+    """Unlike `held.valid`, this does not count as a read by the application."""
     return "suspended" in repr(held)
 
 
@@ -88,7 +88,7 @@ class Script:
         self.process.stdin.flush()
 
     def finish(self):
-        """Checks that the program ends without an error. Returns its last lines."""
+        """Checks that the script exits successfully. Returns its last lines."""
         self.process.stdin.close()
         output, errors = self.process.stdout.read(), self.process.stderr.read()
         assert (self.process.wait(TIMEOUT), errors) == (0, ""), errors

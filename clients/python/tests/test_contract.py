@@ -123,7 +123,7 @@ def test_a_thread_that_closes_keeps_the_promise_to_an_ended_thread(other, name):
     taker.join()
     held = lock.held
     assert held.valid_for > 0
-    # The system then gives the next thread the same id.
+    # The OS then reuses the id for the next thread.
     time.sleep(0.1)
     (closer := threading.Thread(target=client.close)).start()
     until(lambda: not held.valid)
@@ -237,8 +237,8 @@ def test_an_async_client_reports_a_loss_in_its_loop(cluster, name):
     asyncio.run(main())
 
 
-# A build of the whole workspace gives tokio its feature `signal`, which keeps a pair of
-# sockets. The package is built without it.
+# Building the whole workspace enables tokio's `signal` feature, which keeps a socket
+# pair open. The package is built without it.
 MODULE = pathlib.Path(plumeria._native.__file__)
 TOKIO_SOCKETS = 2 if b"Bad read on self-pipe" in MODULE.read_bytes() else 0
 

@@ -1,4 +1,4 @@
-"""A failure of the program leaves the caller with its lock or with nothing."""
+"""After an application error, the caller either holds its lock or holds nothing."""
 
 import asyncio
 import contextlib
@@ -75,7 +75,8 @@ def test_ten_thousand_errors_leave_no_lock(other: Client, name: str) -> None:
         with client.rlock(name, timeout=TIMEOUT):
             block(client.rlock(name))
 
-    # Each use has its weight, and the number of steps among which it fails.
+    # Each way of using the lock comes with a weight and the number of steps at which it
+    # can fail.
     uses: list[tuple[int, int, Callable[[], object]]] = [
         (200, 6, lambda: block(client.lock(name, timeout=TIMEOUT))),
         (200, 12, nested),
@@ -130,7 +131,7 @@ def test_endless_recursion_leaves_no_lock(
     client: Client, other: Client, name: str
 ) -> None:
     def descend(depth: int = 0) -> int:
-        """Returns the greatest depth. Uses the lock at each depth close to it."""
+        """Returns the maximum depth, and uses the lock at each depth near it."""
         try:
             deepest = descend(depth + 1)
         except RecursionError:
@@ -164,7 +165,7 @@ def test_the_hook_runs_after_threads_and_descriptors_had_run_out(
     """)
     assert program.line() == "exhausted"
     with other.lock(name, timeout=TIMEOUT):
-        # After this time, the wait for the next revoke needs a descriptor.
+        # After this long, waiting for the next revoke needs a file descriptor.
         time.sleep(0.2)
         program.go_on()
     check_nothing_is_left(other, name)

@@ -1,7 +1,8 @@
-"""The recipes of the guide inside real frameworks, with shutdowns and time limits.
+"""Runs the guide's recipes inside real frameworks, with shutdowns and time limits.
 
-Each application is a recipe between `PRELUDE` and a few lines of its own. Its clients
-have a lease of an hour, so a free lock was given back and has not just expired.
+Each application consists of `PRELUDE`, a recipe and a few lines of its own. Its clients
+use a one-hour lease, so a free lock must have been released and cannot just have
+expired.
 """
 
 import asyncio
@@ -25,7 +26,8 @@ from support import TIMEOUT, example, examples, in_thread, is_free, until
 import plumeria
 
 GUIDE = "docs/clients/python.md"
-# `ship` counts, loses updates without a lock, and stalls while a file asks for that.
+# `ship` increments a counter, loses updates unless it is locked, and stalls while a
+# file tells it to.
 PRELUDE = """
 import asyncio, contextlib, functools, os, pathlib, time
 from collections.abc import AsyncIterator
@@ -119,7 +121,7 @@ class Shop:
         with self.stalled(begin):
             self.process.terminate()
             assert self.observer.inspect(self.lock).holders
-        # The thread of RQ's subscription can delay its exit by a minute.
+        # RQ's subscription thread can delay its exit by a minute.
         self.process.wait(2 * TIMEOUT)
         assert self.shipped == shipped + 1
         self.await_free_lock()
@@ -283,7 +285,7 @@ def test_celery_with_greenlets(shop, broker, pool):
     send = start_celery(shop, broker, f"--pool={pool} --concurrency=20")
     assert [result() for result in [send() for _ in range(20)]] == [None] * 20
     assert shop.shipped == 20
-    # Celery has no time limit for eventlet, so the task uses that of eventlet.
+    # Celery has no time limit for eventlet, so the task uses eventlet's own timeout.
     task = "ship_order" if pool == "gevent" else "ship_within"
     with shop.stalled(lambda: send(task, time_limit=2)):
         shop.await_free_lock()
@@ -440,7 +442,7 @@ def test_an_rlock_in_a_dependency_rejects_the_second_request(shop):
     assert shop.shipped == statuses.count(200)
 
 
-# The answer of chat 0 has no end. Its large parts also fill the socket.
+# The reply in chat 0 never ends, and its large chunks also fill the socket buffer.
 ANSWER = """
 async def answer(chat, held):
     try:

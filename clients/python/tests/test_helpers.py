@@ -1,4 +1,4 @@
-"""`plumeria.testing`, and the fixtures for pytest."""
+"""`plumeria.testing` and the pytest fixtures."""
 
 import asyncio
 import inspect

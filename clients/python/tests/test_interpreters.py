@@ -7,7 +7,8 @@ from collections.abc import Callable
 import pytest
 from support import TIMEOUT, Script
 
-# The interpreter shares the GIL, like those of mod_wsgi, and ends after the code.
+# The interpreter shares the GIL, as mod_wsgi's do, and shuts down after running the
+# code.
 RUN = """
 from _testcapi import run_in_subinterp
 def run(code):

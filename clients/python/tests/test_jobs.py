@@ -13,7 +13,7 @@ from support import BRIEF, TIMEOUT, force, in_thread, lockctl, until
 
 import plumeria
 
-# A period of which no boundary falls into the tests.
+# A period chosen so that no boundary falls within the test run.
 YEAR = 365 * 86_400
 ONCE = {"period": YEAR, "offset": (int(time.time()) - YEAR // 2) % YEAR}
 

@@ -40,7 +40,7 @@ def test_a_watch_follows_the_leaders_of_exactly_one_name(client, other, name):
 
 @pytest.fixture
 def distant(cluster):
-    """An endpoint whose answers take 50 ms, so none arrives during a short poll."""
+    """An endpoint whose replies take 50 ms, so none arrives during a short poll."""
 
     def forward(source, target, delay):
         with contextlib.suppress(OSError):

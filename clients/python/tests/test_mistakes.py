@@ -1,4 +1,4 @@
-"""Uses that look right, and that the library rejects or reports."""
+"""Usage that looks correct, but that the library rejects or reports."""
 
 import asyncio
 import concurrent.futures

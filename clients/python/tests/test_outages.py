@@ -1,4 +1,6 @@
-"""Uses with an outage grace (C14), as far as the conformance suite cannot see them."""
+"""Acquisitions with a grace period (C14), where the conformance suite cannot observe
+them.
+"""
 
 import asyncio
 import sqlite3

@@ -1,5 +1,6 @@
-"""Forks, signals and the end of a program. A lease of an hour shows that a lock was
-given back and has not just expired."""
+"""Forks, signals and process exit. The one-hour lease proves that a lock was released
+and did not just expire.
+"""
 
 import contextlib
 import os

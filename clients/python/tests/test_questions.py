@@ -23,7 +23,7 @@ def timeout_of(lock):
 
 
 def named_timeout_of(lock):
-    """A loaded host can miss the time limit of the lookup."""
+    """On a busy host, the lookup can time out."""
     errors = []
     until(lambda: errors.append(timeout_of(lock)) or errors[-1].holder)
     return errors[-1]

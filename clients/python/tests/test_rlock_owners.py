@@ -1,4 +1,4 @@
-"""Who reenters an `rlock`: its own thread, and no later thread with the same id."""
+"""Only its own thread can reenter an `rlock`, not a later one with the same id."""
 
 import asyncio
 import contextlib
@@ -25,7 +25,7 @@ def bare_dependency(lock):
 
 
 def on_new_thread(function):
-    """Returns the id of the thread, which has ended, and the result."""
+    """Returns the finished thread's id and the result."""
     with ThreadPoolExecutor(1) as pool:
         return pool.submit(lambda: (threading.get_ident(), function())).result(TIMEOUT)
 
@@ -33,7 +33,7 @@ def on_new_thread(function):
 @pytest.mark.parametrize("take", [dependency, bare_dependency])
 def test_a_new_thread_with_the_id_of_an_ended_one_has_no_hold(client, name, take):
     def try_two_threads():
-        """Returns None unless the system has given both the same id."""
+        """Returns None unless the OS gave both threads the same id."""
         lock = client.rlock(f"{name}/{uuid.uuid4()}")
         with contextlib.closing(take(lock)) as block:
             old_id, held = on_new_thread(lambda: next(block))
@@ -54,7 +54,7 @@ def is_released(lock):
 
 @pytest.mark.parametrize("take", [dependency, bare_dependency])
 def test_a_second_request_on_the_holders_thread_is_rejected(client, name, take):
-    # An earlier use in the parent context must not hide the mistake.
+    # An earlier acquisition in the parent context must not hide the mistake.
     with client.rlock(name):
         pass
     first, second = (take(client.rlock(name)) for _ in range(2))

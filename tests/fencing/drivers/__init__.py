@@ -1,11 +1,11 @@
 """Drivers that run one adapter's fenced call for test_fence_scenarios.py.
 
-Each module of this package stands for a language. Its `ADAPTERS` maps the name of each
-adapter to its dialects, and `command(adapter)` builds the program and returns its
-command. The program reads LOCK_ENDPOINTS and DATABASE_URL. PGBOUNCER=1 means that it
-must not keep prepared statements. It answers each line of stdin with one line: `ok`,
-`ok VALUE`, `unsupported`, or `error KIND MESSAGE`. The kinds are lost, regressed,
-unsafe and other. An error leaves the block, so its answer is that of the fenced call.
+This package has one module per language. Its `ADAPTERS` maps each adapter's name to its
+dialects, and `command(adapter)` builds the driver and returns its command. The driver
+reads LOCK_ENDPOINTS and DATABASE_URL, and must not keep prepared statements if
+PGBOUNCER=1. It answers each line of stdin with one line: `ok`, `ok VALUE`,
+`unsupported`, or `error KIND MESSAGE`. The kinds are lost, regressed, unsafe and other.
+An error exits the critical section, so the answer is then that of the fenced call.
 
     reset             Replace the connection or session.
     lock NAME         Acquire a lock exclusively.
@@ -47,9 +47,9 @@ test_calls.py uses these lines for the other public calls of a fence:
                       Java passes it twice, so that two tokens share a row.
     test              Like `enclose`, and declare that a test rolls it back.
 
-`OLDEST` and `oldest(adapter)` give the drivers with the oldest supported libraries.
-`APPLICATIONS` and `application(name)` give the programs of test_applications.py, and
-`EXPORTERS` and `observed(exporter)` those of test_alert.py.
+`OLDEST` and `oldest(adapter)` provide the drivers with the oldest supported libraries.
+`APPLICATIONS` and `application(name)` provide the applications for
+test_applications.py, and `EXPORTERS` and `observed(exporter)` those for test_alert.py.
 """
 
 import select
@@ -65,11 +65,11 @@ class Refused(Exception):
 
 
 class Unsupported(Exception):
-    """A program cannot express the command with this adapter."""
+    """The command cannot be expressed with this adapter."""
 
 
 class Driver:
-    """A running driver. It reaches a database server through a proxy of its own."""
+    """A running driver, which connects to the database server through its own proxy."""
 
     def __init__(self, command: list[str], url: str, **variables: str) -> None:
         port = urlsplit(url).port

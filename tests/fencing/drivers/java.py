@@ -1,4 +1,4 @@
-"""Java's `Fence.run`, and `FencedTransactions` of the starter for Spring Boot."""
+"""Java's `Fence.run`, and the Spring Boot starter's `FencedTransactions`."""
 
 import functools
 import subprocess
@@ -20,8 +20,8 @@ EXPORTERS = ("prometheus", "otlp")
 
 @functools.cache
 def build(module: str = "sqltest", is_oldest: bool = False) -> list[str]:
-    """Returns the command of a JVM, without its main class."""
-    # The tests of the library compile in the same directories, and take the same lock.
+    """Returns the JVM command line, without the main class."""
+    # The library's tests compile into the same directories, and take the same lock.
     maven = ["flock", "pom.xml", find("mvn"), "-B", "-q", f"-pl={module}", "-am"]
     maven.append(f"-P{module},oldest" if is_oldest else f"-P{module}")
     subprocess.run([*maven, "compile"], cwd=ROOT / "clients/java", check=True)

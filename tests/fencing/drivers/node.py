@@ -46,7 +46,7 @@ def copy_library() -> Path:
 
 @functools.cache
 def with_packages(kind: str) -> Path:
-    """Returns a copy of the tests that has the packages of KIND.json."""
+    """Returns a copy of the tests with the packages from KIND.json installed."""
     directory, tests = copy_library() / kind, ROOT / "clients/node/sqltest"
     unused = shutil.ignore_patterns("package.json", "node_modules")
     shutil.copytree(tests, directory, ignore=unused, dirs_exist_ok=True)
@@ -58,7 +58,7 @@ def with_packages(kind: str) -> Path:
 
 @functools.cache
 def build() -> Path:
-    """Installs the drivers. Returns the directory of the tests."""
+    """Installs the drivers. Returns the test directory."""
     npm, tests = find("npm"), copy_library() / "sqltest"
     run = functools.partial(subprocess.run, cwd=tests, check=True)
     run([npm, "install", "--ignore-scripts", "--no-audit", "--no-fund"])
@@ -66,7 +66,8 @@ def build() -> Path:
         tests / "node_modules/better-sqlite3-oldest/build/Release/better_sqlite3.node"
     )
     if wants_all() and not sqlite.exists():
-        # That version has no binary. This compiles one with the headers of this Node.
+        # That version has no prebuilt binary, so compile one against this Node's
+        # headers.
         variables = {
             "npm_config_build_from_source": "true",
             "npm_config_nodedir": str(Path(find("node")).resolve().parents[1]),
@@ -80,7 +81,7 @@ def build() -> Path:
 @functools.cache
 def generate_prisma_clients(tests: Path) -> None:
     schema = (tests / "schema.prisma").read_text() + ORDER_MODEL
-    # Only migrations need the engine, which the program would download.
+    # The engine would otherwise be downloaded, but only migrations need it.
     variables = {"PRISMA_SCHEMA_ENGINE_BINARY": find("true"), "CHECKPOINT_DISABLE": "1"}
     for provider in ("postgresql", "mysql"):
         own = tests / f"{provider}.prisma"

@@ -45,7 +45,7 @@ def application(name: str) -> list[str]:
 
 @functools.cache
 def with_packages(kind: str) -> list[str]:
-    """Returns the start of a command that prefers those of requirements-KIND.txt."""
+    """Returns a command prefix that prefers the packages in requirements-KIND.txt."""
     wanted = Path(__file__).parents[1] / f"requirements-{kind}.txt"
     directory = cache("fencing") / f"python-{kind}"
     installed = directory / "requirements.txt"
@@ -58,8 +58,8 @@ def with_packages(kind: str) -> list[str]:
 
 
 def oldest(adapter: str) -> list[str]:
-    # This psycopg has no binary package for today's Python, and must not load the
-    # newest one.
+    # This psycopg version has no binary package for the current Python, and must not
+    # load the newest version's.
     return [*with_packages("oldest"), "PSYCOPG_IMPL=python", *command(adapter)]
 
 

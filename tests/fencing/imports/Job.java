@@ -9,7 +9,7 @@ import org.example.plumeria.Guard;
 import org.example.plumeria.LockLostException;
 import org.example.plumeria.Plumeria;
 
-/** The import in Java. */
+/** The Java version of the import job. */
 final class Job {
     public static void main(String[] arguments) throws Exception {
         String name = arguments[0];

@@ -1,9 +1,9 @@
 """One job in each language and in the shell, for test_job_outages.py.
 
 Its arguments are NAME LEASE_MS GRACE_MS, and it reads LOCK_ENDPOINTS and DATABASE_URL.
-It prints `calling`, and runs once per period with this lease and outage grace. Each
-line of its input becomes a row of the table `parts`, in a fenced transaction of its
-own. The job succeeds at the end of its input. After a loss, its exit status is 76.
+It prints `calling`, and runs once per period with the given lease and grace period.
+Each input line becomes a row in the `parts` table, in its own fenced transaction. The
+job succeeds at end of input, and exits with status 76 if it loses its lock.
 """
 
 import functools
@@ -25,7 +25,7 @@ DAY = 86_400
 
 @functools.cache
 def command(language: str) -> list[str]:
-    """Builds the program, and returns its command."""
+    """Builds the job, and returns its command."""
     files = cache("fencing")
     match language:
         case "lockctl":

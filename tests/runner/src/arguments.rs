@@ -32,7 +32,7 @@ SUITES_AT_ONCE is the number of test programs that run at a time. It is 3 by def
 
 const DEFAULT_TIER: &str = "quick";
 const DEFAULT_SUITES_AT_ONCE: usize = 3;
-/// Seeds of the tree are below this number, so that a command can multiply them.
+/// Seeds derived from the working tree stay below this number, so that a command can multiply them.
 const SEED_END: u64 = 1_000_000_000;
 
 #[derive(Clone, Copy)]
@@ -45,18 +45,18 @@ pub(crate) enum Action {
 
 pub(crate) struct Arguments<'a> {
     pub(crate) action: Action,
-    /// The selected suites, in the order of the table.
+    /// The selected suites, in table order.
     pub(crate) suites: Vec<&'a Suite>,
     /// The paths that `--changed` has found.
     pub(crate) changed_paths: Vec<ChangedPath<'a>>,
-    /// Strings with arguments of `cargo test`.
+    /// Argument strings for `cargo test`.
     pub(crate) cargo_selections: Vec<String>,
-    /// The label of the only test program that runs.
+    /// The label of the only test binary to run.
     pub(crate) only: Option<String>,
     pub(crate) seed: u64,
     pub(crate) suites_at_once: usize,
     pub(crate) is_verbose: bool,
-    /// Whether the command line has selected nothing, so that the default tier runs.
+    /// Whether the command line selected nothing, in which case the default tier runs.
     pub(crate) is_default: bool,
 }
 
@@ -133,8 +133,8 @@ impl<'a> Arguments<'a> {
     }
 }
 
-/// Each change of the files gets a new seed, and a second run of the same files repeats the first.
-/// Returns `None` outside a Git repository.
+/// Any change to the files gives a new seed, while a rerun on the same files repeats the first run. Returns `None`
+/// outside a Git repository.
 fn seed_of_tree() -> Option<u64> {
     let output = Command::new("git").args(["rev-parse", "HEAD^{tree}"]).output().ok()?;
     let hash = String::from_utf8(output.stdout).ok()?;

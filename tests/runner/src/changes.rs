@@ -7,7 +7,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::table::Table;
 
-/// The tier that covers a path which no row of the table claims.
+/// The tier that covers any path not claimed by a row of the table.
 const FALLBACK_TIER: &str = "ci";
 
 pub(crate) struct ChangedPath<'a> {

@@ -6,14 +6,14 @@ use std::ops::AddAssign;
 const GO_SKIP: &str = "--- SKIP: ";
 const NODE_SKIP: char = '﹣';
 
-/// Numbers of tests.
+/// Test counts.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Counts {
     pub(crate) passed: usize,
     pub(crate) failed: usize,
-    /// Tests that lack a tool or a permission.
+    /// Tests skipped for lack of a tool or a permission.
     pub(crate) skipped: usize,
-    /// Tests that only a longer run starts.
+    /// Tests that are left to longer runs.
     pub(crate) ignored: usize,
 }
 
@@ -30,12 +30,12 @@ pub(crate) fn reports_a_skip(line: &str) -> bool {
     let line = line.trim_start();
     // Maven prints one such line for each class.
     let is_from_maven = line.contains(" -- in ") && number_after("Skipped: ", line).is_some_and(|count| count > 0);
-    // contrib/release has its own word.
+    // contrib/release uses its own wording.
     let is_from_script = line.contains("SKIPPED") || line.starts_with("skipped: ");
     is_from_script || is_from_maven || line.starts_with(GO_SKIP) || line.starts_with(NODE_SKIP)
 }
 
-/// Adds up the lines such as `test result: ok. 3 passed; 0 failed; 1 ignored; ...`. Returns `None` without one.
+/// Adds up lines such as `test result: ok. 3 passed; 0 failed; 1 ignored; ...`. Returns `None` if there are none.
 fn harness_counts(log: &str, skips: &BTreeSet<String>) -> Option<Counts> {
     let results: Vec<&str> = log.lines().filter(|line| line.starts_with("test result: ")).collect();
     if results.is_empty() {
@@ -55,7 +55,8 @@ fn harness_counts(log: &str, skips: &BTreeSet<String>) -> Option<Counts> {
     })
 }
 
-/// Reads pytest's last line, such as `=== 1 failed, 3 passed, 2 skipped in 0.52s ===`. Returns `None` without one.
+/// Parses pytest's last line, such as `=== 1 failed, 3 passed, 2 skipped in 0.52s ===`. Returns `None` if it is
+/// missing.
 pub(crate) fn pytest_counts(log: &str) -> Option<Counts> {
     let line = log.lines().rfind(|line| line.starts_with('=') && line.ends_with('=') && line.contains(" in "))?;
     let count = |word: &str| number_before(word, line).unwrap_or(0);
@@ -64,7 +65,7 @@ pub(crate) fn pytest_counts(log: &str) -> Option<Counts> {
     Some(Counts { passed: count(" passed"), failed, skipped: count(" skipped"), ignored: 0 })
 }
 
-/// Counts the lines of `go test -v` such as `--- PASS: TestName (0.01s)`. Returns `None` without one.
+/// Counts `go test -v` lines such as `--- PASS: TestName (0.01s)`. Returns `None` if there are none.
 fn go_counts(log: &str) -> Option<Counts> {
     let count = |start: &str| log.lines().filter(|line| line.trim_start().starts_with(start)).count();
     let counts =
@@ -72,14 +73,15 @@ fn go_counts(log: &str) -> Option<Counts> {
     (counts.passed + counts.failed + counts.skipped > 0).then_some(counts)
 }
 
-/// Reads the summary of `node --test`, with lines such as `ℹ pass 3`. Returns `None` without one.
+/// Parses the `node --test` summary, with lines such as `ℹ pass 3`. Returns `None` if it is missing.
 fn node_counts(log: &str) -> Option<Counts> {
     let count = |start: &str| log.lines().rev().find_map(|line| line.strip_prefix(start)?.parse::<usize>().ok());
     let failed = count("ℹ fail ")? + count("ℹ cancelled ")?;
     Some(Counts { passed: count("ℹ pass ")?, failed, skipped: count("ℹ skipped ")?, ignored: 0 })
 }
 
-/// Reads Maven's last summary, such as `Tests run: 5, Failures: 1, Errors: 0, Skipped: 1`. Returns `None` without one.
+/// Parses Maven's last summary, such as `Tests run: 5, Failures: 1, Errors: 0, Skipped: 1`. Returns `None` if it is
+/// missing.
 fn maven_counts(log: &str) -> Option<Counts> {
     let line = log.lines().rfind(|line| line.contains("] Tests run: "))?;
     let failed = number_after("Failures: ", line)? + number_after("Errors: ", line)?;

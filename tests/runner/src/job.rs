@@ -19,28 +19,28 @@ pub(crate) struct Job {
     /// The suite whose duration includes this job. A shared build counts for the first suite that needs it.
     pub(crate) suite: String,
     pub(crate) kind: Kind,
-    /// A script for Bash. It can use the variables of the table.
+    /// A Bash script, which can use the table's variables.
     pub(crate) script: String,
-    /// What `"$@"` is in the script.
+    /// The script's `"$@"`.
     pub(crate) arguments: Vec<String>,
     pub(crate) limit: Duration,
     pub(crate) nice: u8,
-    /// The arguments with which `tests/run` repeats this job.
+    /// The `tests/run` arguments that rerun this job.
     pub(crate) repeat: Vec<String>,
 }
 
 pub(crate) enum Kind {
-    /// It is no test, but its failure counts as one.
+    /// Not a test, but its failure counts as a failed test.
     Build,
-    /// It counts as one test, unless it prints the results of a test framework.
+    /// Counts as one test, unless it prints results from a test framework.
     Script,
-    /// A test program of Rust. Each of the filters must select a test.
+    /// A Rust test binary. Each filter must match a test.
     Program { filters: Vec<String> },
-    /// A `cargo test` from the command line. It must run a test, and each of the filters must select one.
+    /// A `cargo test` from the command line. It must run at least one test, and each filter must match one.
     Selection { filters: Vec<String> },
 }
 
-/// Why a job has ended.
+/// Why a job ended.
 pub(crate) enum End {
     Exited(ExitStatus),
     TimedOut,
@@ -50,11 +50,11 @@ pub(crate) enum End {
 pub(crate) struct Ended {
     pub(crate) end: End,
     pub(crate) duration: Duration,
-    /// CPU time of the job, with all processes that it has waited for.
+    /// The job's CPU time, including all processes that it waited for.
     pub(crate) cpu: Duration,
 }
 
-/// Runs the command of a job until it ends, exceeds its limit, or the user interrupts the run.
+/// Runs a job's command until it exits, exceeds its time limit, or is interrupted by the user.
 pub(crate) fn supervise(
     mut command: Command,
     limit: Duration,

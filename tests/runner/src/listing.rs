@@ -1,4 +1,4 @@
-//! The texts of `--list` and `--plan`.
+//! The output of `--list` and `--plan`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Runs the suites of `tests/suites.toml`. The script `tests/run` builds this program, and starts it in the checkout.
+//! Runs the suites in `tests/suites.toml`. The `tests/run` script builds this binary and starts it in the checkout.
 //!
 //! The `arguments` select suites of the `table`, by name or by the `changes` in the checkout, and `schedule` decides
 //! when each of them starts. A `run` turns a suite into jobs: one for a script, and one for each of the `test_programs`
@@ -28,7 +28,7 @@ use report::print;
 use run::Run;
 use table::Table;
 
-/// Exit status for wrong arguments, a wrong table, or a directory that cannot be created.
+/// Exit status for invalid arguments, an invalid table, or a directory that cannot be created.
 const CANNOT_START: u8 = 2;
 
 fn main() -> ExitCode {

@@ -1,4 +1,4 @@
-//! Judges a job by its end and its log.
+//! Determines a job's outcome from how it ended and from its log.
 
 use std::collections::BTreeSet;
 
@@ -8,9 +8,9 @@ use crate::job::{End, Job, Kind};
 #[derive(Default)]
 pub(crate) struct Outcome {
     pub(crate) counts: Counts,
-    /// The lines that name a skipped test.
+    /// The lines that report a skipped test.
     pub(crate) skips: BTreeSet<String>,
-    /// Why the job has failed. `counts.failed` is above 0 exactly if there is a reason.
+    /// Why the job failed. `counts.failed` is above 0 if and only if this is set.
     pub(crate) failure: Option<String>,
 }
 
@@ -32,8 +32,8 @@ impl Outcome {
             Kind::Script if failure.is_none() => Counts { skipped: 1, ..Counts::default() },
             _ => Counts::default(),
         });
-        // A crashed program reports no failed test. A program that passes can print the failure of a child that it
-        // has expected.
+        // A binary that crashes reports no failed tests, and one that passes can print the expected failure of a child
+        // process.
         counts.failed = if failure.is_some() { counts.failed.max(1) } else { 0 };
         Outcome { counts, skips, failure }
     }
@@ -52,7 +52,7 @@ impl Outcome {
     }
 }
 
-/// CI has all tools, so a skip there means that a test is lost.
+/// CI has every tool installed, so a skip there means lost test coverage.
 fn refusal(skips: &BTreeSet<String>) -> Option<String> {
     let is_refused = !skips.is_empty() && std::env::var_os("CI").is_some();
     is_refused.then(|| "CI must not skip a test".to_owned())
@@ -60,7 +60,7 @@ fn refusal(skips: &BTreeSet<String>) -> Option<String> {
 
 /// A test that exits its process with status 0 would hide all failures and all later tests.
 fn missing_results(log: &str) -> Option<String> {
-    // `cargo test` begins the output of each program with such a line.
+    // `cargo test` prints such a line before each binary's output.
     let mut outputs = log.split("\n     Running ").flat_map(|part| part.split("\n   Doc-tests "));
     let has_begun_pytest = log.contains("= test session starts =");
     let has_ended_early = outputs.any(lacks_harness_result) || (has_begun_pytest && pytest_counts(log).is_none());
@@ -72,7 +72,7 @@ fn lacks_harness_result(output: &str) -> bool {
     has_begun && !output.contains("test result: ")
 }
 
-/// Rust's harness succeeds if a filter selects nothing, which would hide a renamed test.
+/// Rust's harness succeeds if a filter matches nothing, which would hide a renamed test.
 fn unmatched_filter(kind: &Kind, log: &str) -> Option<String> {
     let (Kind::Program { filters } | Kind::Selection { filters }) = kind else { return None };
     let started: Vec<&str> = log.lines().filter_map(started_test).collect();

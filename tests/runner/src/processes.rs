@@ -1,8 +1,8 @@
-//! Finds and ends all processes of a job.
+//! Finds and terminates all of a job's processes.
 //!
-//! A process group would not contain them, because tests start sessions and daemons. So a process belongs to a job if
-//! it has the job's variable in its environment, or if its parent belongs to the job. This misses only a process that
-//! has both cleared its environment and lost its parent.
+//! A process group would not contain them all, because tests start sessions and daemons. Instead, a process belongs to
+//! a job if it has the job's variable in its environment, or if its parent belongs to the job. This misses only a
+//! process that has both cleared its environment and lost its parent.
 
 use std::collections::BTreeSet;
 use std::process::{Child, Command};
@@ -12,7 +12,7 @@ use std::{fs, io, thread};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Time in which the processes can react to each signal, for example to stop their servers and remove their mounts.
+/// How long the processes get to react to each signal, for example to stop their servers and remove their mounts.
 const GRACE: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The unit of the times in `/proc`.
@@ -22,7 +22,7 @@ const TICK: Duration = Duration::from_millis(10);
 pub(crate) struct Family {
     /// The job's entry in the environment, as `NAME=1`.
     mark: String,
-    /// All members found so far. They stay members when their parents end.
+    /// All members found so far. They remain members after their parents exit.
     known: BTreeSet<Identity>,
 }
 
@@ -32,14 +32,14 @@ type Identity = (i32, u64);
 impl Family {
     pub(crate) fn spawn(mut command: Command) -> io::Result<(Child, Family)> {
         static JOBS: AtomicU64 = AtomicU64::new(0);
-        // Each job has a name of its own, so the jobs of a nested run keep the mark of the outer job.
+        // Each job uses a unique variable name, so the jobs of a nested run keep the outer job's mark.
         let name = format!("TEST_JOB_{}_{}", std::process::id(), JOBS.fetch_add(1, Ordering::Relaxed));
         let child = command.env(&name, "1").spawn()?;
         let first = Process::read(Pid::from_child(&child)).map(|process| process.identity());
         Ok((child, Family { mark: format!("{name}=1"), known: first.into_iter().collect() }))
     }
 
-    /// Asks all processes to end, and kills those that remain.
+    /// Asks all processes to exit, and kills those that remain.
     pub(crate) fn end(&mut self) {
         // A process that a test has stopped handles SIGTERM only after SIGCONT.
         let members = self.living_members();
@@ -76,12 +76,12 @@ impl Family {
 
 fn send(processes: &[Pid], signal: Signal) {
     for &process in processes {
-        // The process may have ended since the search.
+        // The process may have exited since the search.
         kill_process(process, signal).ok();
     }
 }
 
-/// The CPU time of a process, with that of the children that it has waited for.
+/// The CPU time of a process, including the children that it has waited for.
 pub(crate) fn cpu_time(id: Pid) -> Duration {
     Process::read(id).map_or(Duration::ZERO, |process| process.cpu)
 }
@@ -90,7 +90,7 @@ struct Process {
     id: Pid,
     parent: i32,
     is_zombie: bool,
-    /// Start time in ticks since the boot.
+    /// Start time in ticks since boot.
     started: u64,
     cpu: Duration,
 }
@@ -109,7 +109,7 @@ impl Process {
         // The second field is the name in parentheses, which can contain any character.
         let (_, rest) = text.rsplit_once(") ")?;
         let fields: Vec<&str> = rest.split(' ').collect();
-        // These numbers are those of proc_pid_stat(5).
+        // Fields are numbered as in proc_pid_stat(5).
         let field = |number: usize| fields.get(number - 3).copied();
         let cpu_ticks: u32 = (14..=17).filter_map(|number| field(number)?.parse::<u32>().ok()).sum();
         Some(Process {

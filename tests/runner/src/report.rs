@@ -12,10 +12,10 @@ use crate::counts::Counts;
 use crate::job::{Job, Kind};
 use crate::outcome::Outcome;
 
-/// Number of the last lines of a log that appear when its job fails, and again in the summary.
+/// How many lines from the end of a log are shown when its job fails, and again in the summary.
 const TAIL_LINES: usize = 300;
 const SUMMARY_TAIL_LINES: usize = 40;
-/// Number of the earlier lines that the summary adds, because they name a failure.
+/// How many earlier lines the summary adds because they mention a failure.
 const SUMMARY_FAILURE_LINES: usize = 20;
 const LINE_CHARACTERS_MAX: usize = 400;
 /// What Rust, pytest, Go, Maven, Node and the campaign print for a failure.
@@ -24,7 +24,7 @@ const FAILURE_WORDS: [&str; 8] =
 
 pub(crate) struct Report {
     started: Instant,
-    /// The start of each command that repeats a job, with the variables that change the tests.
+    /// The prefix of each rerun command, including the variables that affect the tests.
     command: String,
     entries: Mutex<Vec<Entry>>,
 }
@@ -39,7 +39,7 @@ pub(crate) struct Entry {
     pub(crate) cpu: Duration,
     pub(crate) log: Option<PathBuf>,
     pub(crate) output: String,
-    /// The arguments with which `tests/run` repeats the job.
+    /// The `tests/run` arguments that rerun the job.
     pub(crate) repeat: Vec<String>,
 }
 
@@ -54,7 +54,8 @@ impl Report {
         Report { started: Instant::now(), command: command + "tests/run", entries: Mutex::default() }
     }
 
-    /// Names a job that starts. Test programs are many and mostly short, so only their ends appear.
+    /// Announces that a job is starting. Test binaries are numerous and mostly quick, so they are reported only when
+    /// they finish.
     pub(crate) fn announce(&self, job: &Job) {
         if !matches!(job.kind, Kind::Program { .. }) {
             print(&self.progress("started", &job.name));
@@ -83,7 +84,7 @@ impl Report {
         self.entries.lock().expect("no thread panics").push(entry);
     }
 
-    /// Prints the summary, and writes the durations of all jobs into the directory. Returns whether all have passed.
+    /// Prints the summary, and writes the durations of all jobs to the directory. Returns whether they all passed.
     pub(crate) fn summarize(&self, directory: &Path) -> bool {
         let entries = self.entries.lock().expect("no thread panics");
 
@@ -116,7 +117,7 @@ impl Report {
         if ignored > 0 {
             print(&format!("Tests that are left to longer runs: {ignored}"));
         }
-        // A run of builds has no tests.
+        // A build-only run has no tests.
         if passed + failed + skipped > 0 {
             print(&format!("tests: {passed} passed, {failed} failed, {skipped} skipped"));
         }
@@ -137,7 +138,7 @@ impl Report {
     }
 }
 
-/// Adds up the jobs that have the same label, and returns one line per label, with the longest first.
+/// Adds up the jobs that share a label, and returns one line per label, longest first.
 fn durations(entries: &[Entry], label: fn(&Entry) -> &str) -> String {
     let mut totals: BTreeMap<&str, (Duration, Duration)> = BTreeMap::new();
     for entry in entries {
@@ -154,7 +155,7 @@ fn durations(entries: &[Entry], label: fn(&Entry) -> &str) -> String {
     lines.join("\n")
 }
 
-/// The end of a log, after those of its earlier lines that name a failure.
+/// The tail of a log, preceded by any earlier lines that mention a failure.
 fn excerpt(output: &str) -> String {
     let lines: Vec<&str> = output.lines().collect();
     let (earlier, tail) = lines.split_at(lines.len().saturating_sub(SUMMARY_TAIL_LINES));
@@ -167,13 +168,13 @@ fn indent(line: &str) -> String {
     format!("    | {line:.LINE_CHARACTERS_MAX$}")
 }
 
-/// Quotes a word for the shell, if that is necessary.
+/// Quotes a word for the shell if necessary.
 fn quote(word: &str) -> String {
     let is_plain = !word.is_empty() && word.chars().all(|it| it.is_ascii_alphanumeric() || "-_./:=".contains(it));
     if is_plain { word.to_owned() } else { format!("'{}'", word.replace('\'', r"'\''")) }
 }
 
-/// Prints lines without mixing them with those of other threads.
+/// Prints lines without interleaving them with other threads' output.
 pub(crate) fn print(text: &str) {
     // `println!` would panic if the reader has gone, as after `| head`, and leave the running jobs behind.
     drop(writeln!(io::stdout().lock(), "{text}"));

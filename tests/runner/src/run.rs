@@ -1,4 +1,4 @@
-//! One run: turns suites into jobs, executes these, and reports their outcomes.
+//! A single run, which turns suites into jobs, executes them, and reports their outcomes.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -18,13 +18,13 @@ use crate::report::{Entry, Report, print};
 use crate::table::{Suite, Table};
 use crate::test_programs::{self, StartedTests, TestProgram};
 
-/// Niceness of a test program that only computes. It gives way to real members, whose heartbeats have deadlines.
+/// Niceness of a CPU-bound test binary. It yields to real members, whose heartbeats have deadlines.
 const COMPUTING: u8 = 10;
 /// The exit status of a shell after Ctrl-C.
 const INTERRUPTED: u8 = 130;
 
-/// The defaults for tests in Rust. Most of them wait, so they get more threads than a small machine has cores.
-/// Property tests take new seeds only in the long runs.
+/// Defaults for Rust tests. Most of them spend their time waiting, so they get more threads than a small machine has
+/// cores. Property tests use fresh seeds only in long runs.
 const RUST_DEFAULTS: &str = "export RUST_TEST_THREADS=${RUST_TEST_THREADS:-4}
 if [[ ${PLUMERIA_LONG_TESTS:-0} == 0 ]]; then
     export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1} SHUTTLE_RANDOM_SEED=${SHUTTLE_RANDOM_SEED:-1}
@@ -39,7 +39,7 @@ pub(crate) struct Run<'a> {
     /// The directory of this run's logs.
     directory: PathBuf,
     files_in_directory: AtomicUsize,
-    /// Whether each build of the table has succeeded, once it has run.
+    /// Whether each of the table's builds succeeded, set once it has run.
     builds: BTreeMap<&'a str, OnceLock<bool>>,
     started_tests: Mutex<StartedTests>,
     is_interrupted: Arc<AtomicBool>,
@@ -51,7 +51,7 @@ impl<'a> Run<'a> {
         let checkout = env::current_dir()?;
         let target = checkout.join(env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into()));
 
-        // The process id keeps apart two runs that start in the same second.
+        // The process id distinguishes two runs that start in the same second.
         let time = humantime::format_rfc3339_seconds(SystemTime::now()).to_string().replace(':', "");
         let directory = target.join("test-logs").join(format!("{time}-{}", std::process::id()));
         fs::create_dir_all(&directory).with_context(|| directory.display().to_string())?;
@@ -76,8 +76,8 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Builds what a suite needs, with the niceness `nice`, and returns the suite's jobs. If the suite cannot run, this
-    /// reports the reason and returns no job.
+    /// Builds what a suite needs at niceness `nice`, and returns the suite's jobs. If the suite cannot run, reports the
+    /// reason and returns no jobs.
     pub(crate) fn prepare(&self, suite: &Suite, nice: u8) -> Vec<Job> {
         if self.is_interrupted() {
             return Vec::new();
@@ -119,7 +119,7 @@ impl<'a> Run<'a> {
         if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
     }
 
-    /// The job for a string of arguments for `cargo test`.
+    /// The job for a `cargo test` argument string.
     pub(crate) fn selection_job(&self, selection: &str) -> Job {
         Job {
             name: selection.to_owned(),
@@ -133,7 +133,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Runs a build of the table, or waits for the suite that runs it. Returns whether it has succeeded.
+    /// Runs one of the table's builds, or waits for the suite that is running it. Returns whether it succeeded.
     fn build_once(&self, name: &str, suite: &Suite, nice: u8) -> bool {
         *self.builds[name].get_or_init(|| {
             self.succeeds(&Job {
@@ -149,7 +149,7 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Returns `None` if the build has failed.
+    /// Returns `None` if the build failed.
     fn build_test_programs(&self, suite: &Suite, cargo: &str, nice: u8) -> Option<Vec<TestProgram>> {
         let messages = self.new_file(&suite.name, "json");
         let build = format!("cargo test --no-run --message-format json-render-diagnostics {cargo} > \"$1\"");
@@ -167,7 +167,7 @@ impl<'a> Run<'a> {
             return None;
         }
         let programs = test_programs::parse(&read_text(&messages), &self.checkout);
-        // The directories of all runs stay, and these messages are larger than most logs.
+        // Every run's directory is kept, and these messages are larger than most logs.
         drop(fs::remove_file(messages));
         Some(programs)
     }
@@ -190,8 +190,8 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// One job for each test program, or for each of its filters.
-    /// A harness built on libtest-mimic takes only one filter.
+    /// One job per test binary, or per filter if it has any, because a harness built on libtest-mimic accepts only one
+    /// filter.
     fn program_jobs(&self, suite: &Suite, programs: &[TestProgram]) -> Vec<Job> {
         for name in suite.filters.keys() {
             if programs.iter().all(|program| program.name != *name) {
@@ -273,7 +273,7 @@ impl<'a> Run<'a> {
         has_succeeded
     }
 
-    /// Reports an outcome that no job has produced.
+    /// Reports an outcome that did not come from a job.
     fn report_suite(&self, suite: &Suite, outcome: Outcome) {
         let name = &suite.name;
         let entry =
@@ -281,7 +281,7 @@ impl<'a> Run<'a> {
         self.report.add(entry, false);
     }
 
-    /// A path in the run's directory that no other job has.
+    /// A path in the run's directory that no other job uses.
     fn new_file(&self, name: &str, extension: &str) -> PathBuf {
         const NAME_CHARACTERS_MAX: usize = 100;
         let number = self.files_in_directory.fetch_add(1, Ordering::Relaxed);
@@ -302,7 +302,7 @@ fn is_installed(tool: &str) -> bool {
     env::split_paths(&env::var_os("PATH").unwrap_or_default()).any(|directory| directory.join(tool).is_file())
 }
 
-/// Tests print bytes that are not UTF-8.
+/// Tests can print invalid UTF-8.
 fn read_text(file: &Path) -> String {
     String::from_utf8_lossy(&fs::read(file).unwrap_or_default()).into_owned()
 }

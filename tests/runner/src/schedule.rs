@@ -12,10 +12,10 @@ use crate::arguments::Arguments;
 use crate::run::Run;
 use crate::table::{ALONE, SHARED, Suite, Table};
 
-/// Niceness of a build beside running tests, whose members have heartbeats with deadlines.
+/// Niceness of a build that runs alongside tests, whose members have heartbeat deadlines.
 const BUILD_BESIDE_TESTS: u8 = 10;
 
-/// Runs all that the arguments select, and returns when it has ended.
+/// Runs everything that the arguments select, and returns once it has all finished.
 pub(crate) fn run_suites(run: &Run<'_>, table: &Table, arguments: &Arguments<'_>) {
     thread::scope(|scope| {
         let mut lanes = Lanes { scope, open: BTreeMap::new(), shared_threads: arguments.suites_at_once };
@@ -63,7 +63,7 @@ struct Lanes<'scope, 'env> {
     shared_threads: usize,
 }
 
-/// A queue of tasks, with the threads that work on it. They end when the queue is dropped and empty.
+/// A task queue and its worker threads, which exit once the queue has been dropped and drained.
 struct Lane<'scope> {
     queue: Sender<Task<'scope>>,
     threads: Vec<ScopedJoinHandle<'scope, ()>>,
@@ -102,7 +102,7 @@ impl<'scope> Lane<'scope> {
     }
 }
 
-/// A function of its own, so that the mutex is free while the task runs.
+/// A separate function, so that the mutex is released before the task runs.
 fn next_task<'scope>(tasks: &Mutex<Receiver<Task<'scope>>>) -> Option<Task<'scope>> {
     tasks.lock().expect("no thread panics while it receives").recv().ok()
 }

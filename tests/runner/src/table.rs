@@ -1,4 +1,4 @@
-//! The table of suites. The head of `tests/suites.toml` explains each key.
+//! The table of suites. The header of `tests/suites.toml` explains each key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer};
 
 const PATH: &str = "tests/suites.toml";
 
-/// The lane of a suite that waits for the shared lane, and then delays all later suites until it has ended.
+/// The lane for a suite that waits for the shared lane, and then holds up all later suites until it has finished.
 pub(crate) const ALONE: &str = "alone";
 /// The lane in which several jobs run at a time. All other lanes run one job at a time, in the background.
 pub(crate) const SHARED: &str = "shared";
@@ -17,34 +17,34 @@ pub(crate) const SHARED: &str = "shared";
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Table {
-    /// Assignments of shell variables, which precede each command.
+    /// Shell variable assignments that precede each command.
     pub(crate) variables: String,
     /// Names of the environment variables that change what a test does.
     pub(crate) settings: Vec<String>,
-    /// Names of the test programs that never wait for a timer.
+    /// Names of the test binaries that never wait for a timer.
     pub(crate) computing_programs: Vec<String>,
     #[serde(deserialize_with = "duration")]
     pub(crate) build_limit: Duration,
-    /// Time limit of a `cargo test` from the command line, with its build.
+    /// Time limit for a `cargo test` from the command line, including its build.
     #[serde(deserialize_with = "duration")]
     pub(crate) selection_limit: Duration,
-    /// The description of each tier, by its name.
+    /// The description of each tier, by name.
     pub(crate) tiers: BTreeMap<String, String>,
     #[serde(default, rename = "build")]
     pub(crate) builds: BTreeMap<String, Build>,
     #[serde(rename = "suite")]
     pub(crate) suites: Vec<Suite>,
-    /// For each pattern of paths, the suites, groups or tiers that cover a change to them. A `*` matches any text.
+    /// For each path pattern, the suites, groups or tiers that cover changes to matching paths. A `*` matches any text.
     #[serde(default)]
     pub(crate) changes: BTreeMap<String, Vec<String>>,
 }
 
-/// A command that prepares files for suites. It runs at most once in a run.
+/// A command that prepares files for suites. It is executed at most once per run.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Build {
     pub(crate) run: String,
-    /// Assignments of environment variables for the suites that use this build.
+    /// Environment variable assignments for the suites that use this build.
     #[serde(default)]
     pub(crate) exports: String,
 }
@@ -58,7 +58,7 @@ pub(crate) struct Suite {
     pub(crate) tiers: Vec<String>,
     #[serde(default)]
     pub(crate) groups: Vec<String>,
-    /// Time limit of the script, or of each test program. It excludes the builds.
+    /// Time limit for the script, or for each test binary, excluding builds.
     #[serde(default = "default_limit", deserialize_with = "duration")]
     pub(crate) limit: Duration,
     /// Tools without which the suite is skipped.
@@ -66,19 +66,19 @@ pub(crate) struct Suite {
     pub(crate) needs: Vec<String>,
     #[serde(default)]
     pub(crate) builds: Vec<String>,
-    /// Assignments of environment variables.
+    /// Environment variable assignments.
     #[serde(default)]
     pub(crate) env: String,
 
-    /// A script for Bash.
+    /// A Bash script.
     pub(crate) run: Option<String>,
 
-    /// Arguments of `cargo test` that select test programs.
+    /// `cargo test` arguments that select test binaries.
     pub(crate) cargo: Option<String>,
-    /// The filters of each test program of which only some tests run.
+    /// Filters for each test binary that should run only some of its tests.
     #[serde(default)]
     pub(crate) filters: BTreeMap<String, Vec<String>>,
-    /// Names of the test programs that the suite leaves out.
+    /// Names of the test binaries that the suite leaves out.
     #[serde(default)]
     pub(crate) except: Vec<String>,
 
@@ -112,7 +112,7 @@ impl Table {
         Ok(table)
     }
 
-    /// Refuses the mistakes with which a suite would silently not run, or run at the wrong time.
+    /// Rejects mistakes that would make a suite silently not run, or run at the wrong time.
     fn check(&self, suite: &Suite) -> Result<()> {
         for tier in &suite.tiers {
             ensure!(self.tiers.contains_key(tier), "there is no tier '{tier}'");
@@ -144,12 +144,12 @@ impl Table {
         Ok(())
     }
 
-    /// Whether this name of a suite, a group or a tier selects anything.
+    /// Whether this suite, group or tier name selects anything.
     pub(crate) fn has_suite_for(&self, word: &str) -> bool {
         self.suites.iter().any(|suite| suite.belongs_to(word))
     }
 
-    /// The assignments of all environment variables of a suite. Its own come last, so they can use the others.
+    /// All environment variable assignments for a suite. Its own come last, so they can refer to the others.
     pub(crate) fn environment<'a>(&'a self, suite: &'a Suite) -> Vec<&'a str> {
         let exports = suite.builds.iter().map(|name| self.builds[name].exports.as_str());
         exports.chain([suite.env.as_str()]).filter(|assignments| !assignments.is_empty()).collect()
@@ -162,7 +162,7 @@ impl Suite {
         self.name == word || self.groups.iter().any(|group| group == word)
     }
 
-    /// A tier includes its parts, so `full` has the suites of `full/upgrades`.
+    /// A tier includes its parts, so `full` contains the suites of `full/upgrades`.
     pub(crate) fn is_in_tier(&self, tier: &str) -> bool {
         self.tiers.iter().any(|own| own == tier || own.split_once('/').is_some_and(|(whole, _)| whole == tier))
     }
@@ -173,10 +173,10 @@ impl Suite {
     }
 }
 
-/// Refuses each `$(...)` whose failure Bash would ignore, so that the command would go on with an empty text.
+/// Rejects any `$(...)` whose failure Bash would ignore, letting the command continue with an empty string.
 ///
-/// Only a plain assignment has the exit status of its substitution. The `fragments` become arguments of `export` or of
-/// Cargo, so they must have none at all.
+/// Only a plain assignment propagates the exit status of its substitution. The `fragments` become arguments to `export`
+/// or Cargo, so they must not contain any substitutions.
 fn check_substitutions(script: &str, fragments: &[&str]) -> Result<()> {
     let commands = script.lines().map(str::trim).filter(|line| !line.starts_with('#'));
     let commands = commands.map(|line| assigned_command(line).unwrap_or(line));

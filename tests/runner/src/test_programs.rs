@@ -1,6 +1,6 @@
-//! The test programs that Cargo has built, and the tests that have started in each.
+//! The test binaries that Cargo has built, and the tests that have been started in each.
 //!
-//! The runner starts these programs itself, because `cargo test` would wait for the build of the next suite.
+//! The runner starts these binaries itself, because `cargo test` would wait for the next suite's build.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -27,14 +27,14 @@ pub(crate) const OPTIONS_WITH_VALUE: [&str; 11] = [
 pub(crate) struct TestProgram {
     /// The name of Cargo's target, such as `lab` or `lock_server`.
     pub(crate) name: String,
-    /// What identifies the program in any profile, such as `tests --test lab` or `rsm --lib`.
+    /// Identifies the binary regardless of profile, such as `tests --test lab` or `rsm --lib`.
     pub(crate) label: String,
     /// The directory of its package, in which Cargo would start it.
     pub(crate) directory: PathBuf,
     pub(crate) executable: PathBuf,
 }
 
-/// The part of Cargo's message `compiler-artifact` that describes a program.
+/// The part of Cargo's `compiler-artifact` message that describes a binary.
 #[derive(Deserialize)]
 struct Artifact {
     manifest_path: PathBuf,
@@ -54,7 +54,7 @@ struct Profile {
     test: bool,
 }
 
-/// Finds the test programs in the output of `cargo test --no-run --message-format json`.
+/// Finds the test binaries in the output of `cargo test --no-run --message-format json`.
 pub(crate) fn parse(messages: &str, checkout: &Path) -> Vec<TestProgram> {
     // All other messages lack a field, and a library's `executable` is null.
     let artifacts = messages.lines().filter_map(|line| serde_json::from_str::<Artifact>(line).ok());
@@ -74,7 +74,7 @@ impl TestProgram {
     }
 }
 
-/// The filters in a string of arguments for `cargo test`.
+/// The filters in a `cargo test` argument string.
 pub(crate) fn filters_of_selection(selection: &str) -> Vec<String> {
     let mut filters = Vec::new();
     let mut words = selection.split_whitespace();
@@ -88,19 +88,20 @@ pub(crate) fn filters_of_selection(selection: &str) -> Vec<String> {
     filters
 }
 
-/// Lets a suite leave out the tests that an earlier suite of the run has started in the same way.
+/// Lets a suite skip the tests that an earlier suite in this run already started in the same way.
 #[derive(Default)]
 pub(crate) struct StartedTests {
-    /// The filters that have started, by the program's label and the suite's variables. The empty filter selects all.
+    /// The filters started so far, keyed by the binary's label and the suite's variables. The empty filter matches
+    /// everything.
     filters: BTreeMap<(String, String), Vec<String>>,
 }
 
 impl StartedTests {
-    /// Records that a suite starts the tests of a filter. Returns the arguments that select them for the program, or
-    /// `None` if all of them have started before.
+    /// Records that a suite is starting the tests that match a filter. Returns the arguments that select them in the
+    /// binary, or `None` if they have all been started already.
     pub(crate) fn start(&mut self, program: &TestProgram, suite: &Suite, filter: &str) -> Option<Vec<String>> {
         let earlier = self.filters.entry((program.label.clone(), suite.env.clone())).or_default();
-        // A filter selects each name that contains it.
+        // A filter matches every name that contains it.
         if earlier.iter().any(|earlier| filter.contains(earlier.as_str())) {
             return None;
         }
@@ -114,7 +115,7 @@ impl StartedTests {
     }
 }
 
-/// The command for a string of arguments for `cargo test`, without these arguments.
+/// The command to run for a `cargo test` argument string, not including the arguments themselves.
 pub(crate) fn command_of_selection(selection: &str) -> &'static str {
     let names_a_package = selection.split_whitespace().any(|word| word == "-p" || word.starts_with("--package"));
     if names_a_package {

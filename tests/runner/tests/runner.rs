@@ -459,7 +459,7 @@ impl Checkout {
         checkout
     }
 
-    /// A Git repository on the branch `work`, which has just left `main`.
+    /// A Git repository on the branch `work`, which has just branched off `main`.
     fn with_history() -> Checkout {
         let checkout = Checkout::new(&[
             in_tier("ci", "links"),
@@ -479,7 +479,8 @@ impl Checkout {
 
     fn git(&self, command: &str) {
         let mut git = Command::new("git");
-        // The user's settings could sign commits or run hooks, and variables such as GIT_DIR name another repository.
+        // The user's settings could sign commits or run hooks, and variables such as GIT_DIR could point to another
+        // repository.
         git.env_clear().env("PATH", std::env::var_os("PATH").expect("a PATH"));
         git.args(["-c", "user.name=Test", "-c", "user.email=test@example.org"]).args(command.split(' '));
         let output = git.current_dir(self.0.path()).output().expect("git runs");
@@ -515,7 +516,7 @@ impl Checkout {
 
     fn start(&self, arguments: &[&str], variables: &[(&str, &str)]) -> Child {
         let mut command = Command::new(env!("CARGO_BIN_EXE_test-runner"));
-        // These belong to the run that has started this test.
+        // These belong to the run that started this test.
         for name in ["CI", "CARGO_TARGET_DIR", "CARGO_TERM_COLOR", "PLUMERIA_SEED", "SUITES_AT_ONCE"] {
             command.env_remove(name);
         }
@@ -538,7 +539,7 @@ impl Checkout {
     }
 }
 
-/// A run that has ended.
+/// A finished run.
 struct Run {
     status: Option<i32>,
     output: String,
@@ -551,7 +552,7 @@ impl Run {
         Run { status: output.status.code(), output: String::from_utf8_lossy(&text).into_owned() }
     }
 
-    /// Checks the exit status, and that the output has this whole line.
+    /// Checks the exit status, and that the output contains this exact line.
     #[track_caller]
     fn expect(&self, status: i32, line: &str) {
         assert_eq!(self.status, Some(status), "{}", self.output);

@@ -1,4 +1,4 @@
-//! Checks the purpose of this package, which `Cargo.toml` explains.
+//! Checks that this package serves its purpose, which `Cargo.toml` explains.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -17,7 +17,7 @@ fn the_quick_run_builds_each_crate_with_the_features_of_the_complete_run() {
     let cores =
         include_str!("../../suites.toml").lines().find_map(|line| line.strip_prefix("cores=")).expect("the list");
     let complete = crates("--workspace --exclude=plumeria-bench");
-    // The suite of one crate selects no other crate that could enable a feature.
+    // A single crate's suite selects no other crate that could enable a feature.
     for packages in [cores.trim_matches('\''), "-p workspace-features"] {
         let other = &crates(packages) - &complete;
         assert!(

@@ -1,9 +1,9 @@
 //! A real S3 server for tests: SeaweedFS, on loopback addresses, with one empty bucket.
 //!
-//! Its program `weed` must be in `PATH`. conda-forge has it in the package `seaweedfs`. Give a client
-//! the endpoint, the region and both keys, so that it asks no other address for defaults.
+//! Its `weed` binary must be in `PATH`, and is available in conda-forge's `seaweedfs` package. Give clients the
+//! endpoint, the region and both keys, so that they do not contact any other address for defaults.
 //!
-//! A [`Proxy`] before the server disturbs requests.
+//! A [`Proxy`] in front of the server injects faults into requests.
 
 mod proxy;
 
@@ -41,16 +41,16 @@ pub struct S3Server {
     dir: TempDir,
 }
 
-/// Returns the server's program, or `None` if it is not installed.
+/// Returns the path of the server binary, or `None` if it is not installed.
 pub fn program() -> Option<PathBuf> {
     std::env::split_paths(&std::env::var_os("PATH")?).map(|dir| dir.join("weed")).find(|path| path.is_file())
 }
 
 impl S3Server {
-    /// Starts a server with its data below `files`, and waits until it accepts uploads. This takes about 18 s.
+    /// Starts a server with its data under `files`, and waits until it accepts uploads. This takes about 18 s.
     ///
     /// # Panics
-    /// The program is missing or does not start.
+    /// Panics if the binary is missing or fails to start.
     pub fn start(files: &Path) -> Self {
         let program = program().expect("`weed` is in PATH; conda-forge has it in the package seaweedfs");
         let dir = TempDir::with_prefix_in("s3-", files).expect("a directory");
@@ -73,15 +73,16 @@ impl S3Server {
 
         let server = S3Server { process, ports, dir };
         server.wait_for("s3", "GET /status");
-        // The filer needs no signature, and each of its directories below /buckets is a bucket.
+        // The filer needs no signature, and each of its directories under /buckets is a bucket.
         server.wait_for("filer", &format!("POST /buckets/{BUCKET}/"));
-        // A master that has a volume delays uploads and further volumes until 15 s after its start. That can use up
-        // a client's retries. This request waits instead, and creates the 7 volumes that the first upload would.
+        // A master that has a volume delays uploads and further volumes until 15 s after it starts, which can exhaust a
+        // client's retries. This request does the waiting instead, and creates the 7 volumes that the first upload
+        // would.
         server.wait_for("master", &format!("GET /vol/grow?collection={BUCKET}&count=7"));
         server
     }
 
-    /// Returns the URL of the server, for requests in path style.
+    /// Returns the server's URL, for path-style requests.
     pub fn endpoint(&self) -> String {
         format!("http://127.0.0.1:{}", self.port("s3"))
     }
@@ -95,7 +96,7 @@ impl S3Server {
         self.ports[PARTS.iter().position(|known| *known == part).expect("a part of the server")][0]
     }
 
-    /// Repeats a request until it succeeds.
+    /// Retries a request until it succeeds.
     fn wait_for(&self, part: &str, request: &str) {
         let started = Instant::now();
         while !ask(self.port(part), request).is_ok_and(|answer| answer.starts_with("HTTP/1.0 20")) {
@@ -106,7 +107,7 @@ impl S3Server {
     }
 }
 
-/// Returns the status line. The server sometimes leaves the connection open after its answer.
+/// Returns the status line. The server sometimes leaves the connection open after responding.
 fn ask(port: u16, request: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
     let mut answer = String::new();
@@ -118,10 +119,10 @@ fn ask(port: u16, request: &str) -> io::Result<String> {
 
 impl Drop for S3Server {
     fn drop(&mut self) {
-        // It may have ended already.
+        // It may have exited already.
         drop(self.process.kill());
         drop(self.process.wait());
-        // No flag moves these sockets.
+        // There is no flag to relocate these sockets.
         for (part, [_, grpc]) in PARTS.iter().zip(&self.ports) {
             drop(fs::remove_file(format!("/tmp/seaweedfs-{part}-grpc-{grpc}.sock")));
         }

@@ -1,7 +1,6 @@
-//! An HTTP proxy that disturbs the requests to an S3 server.
+//! An HTTP proxy that injects faults into requests to an S3 server.
 //!
-//! It passes the heads of requests on unchanged, so their signatures stay valid. A rule chooses the
-//! fault of each request.
+//! It forwards request heads unchanged, so their signatures stay valid. A rule chooses the fault for each request.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -11,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::{sleep, spawn};
 use std::time::{Duration, Instant};
 
-/// Bytes that a throttled request or answer transfers at once.
+/// Bytes that a throttled request or response transfers at once.
 const STEP_BYTES: usize = 4096;
 
 /// What happens to one request.
@@ -23,32 +22,33 @@ pub enum Fault {
     Drop,
     /// The server gets the request after this time, even if the client has given up.
     Delay(Duration),
-    /// The bodies of the request and the answer move at this many bytes a second.
+    /// The request and response bodies are limited to this many bytes per second.
     Throttle(u64),
-    /// The proxy answers with this HTTP status and S3 error code. The server never gets the request.
+    /// The proxy responds with this HTTP status and S3 error code. The server never gets the request.
     Refuse(u16, &'static str),
-    /// The server executes the request. The connection is closed without an answer.
+    /// The server executes the request, but the connection is closed without a response.
     LoseAnswer,
-    /// The server executes the request. The connection stays silent until the client closes it.
+    /// The server executes the request, but the connection stays silent until the client closes it.
     HangAnswer,
-    /// The client gets the first half of the answer. Then the connection is closed.
+    /// The client gets the first half of the response, and then the connection is closed.
     CutAnswer,
-    /// The client gets the first half of the answer. Then the connection stays silent.
+    /// The client gets the first half of the response, and then the connection stays silent.
     StallAnswer,
     /// The server gets the request with one flipped bit in its body.
     ChangeUpload,
-    /// The client gets the answer with one flipped bit in its last byte, if that belongs to an object.
+    /// The client gets the response with one bit flipped in its last byte, if that byte belongs to an object.
     ChangeAnswer,
     /// The proxy confirms an upload with an entity tag that is not its digest. The server never gets the request.
     ConfirmOther,
-    /// The proxy buffers the body at once. All such bodies share a link of this many bytes a second to the server.
+    /// The proxy buffers the body immediately. All such bodies share a link to the server of this many bytes per
+    /// second.
     Uplink(u64),
 }
 
 impl Fault {
-    /// The answer of a full bucket.
+    /// The response from a full bucket.
     pub const FULL: Fault = Fault::Refuse(507, "InsufficientStorage");
-    /// One fault of each kind that a client overcomes by repeating its request.
+    /// One fault of each kind that a client can recover from by retrying.
     pub const TRANSIENT: [Fault; 11] = [
         Fault::Hang,
         Fault::Drop,
@@ -77,22 +77,22 @@ pub struct Request {
 }
 
 impl Request {
-    /// Returns the value of a header. The case of `name` does not matter.
+    /// Returns the value of a header. `name` is case-insensitive.
     pub fn header(&self, name: &str) -> Option<&str> {
         header(&self.head, name)
     }
 }
 
-/// What the proxy has seen since its start.
+/// What the proxy has seen since it started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Number of requests by method.
     pub requests: BTreeMap<String, u64>,
     /// Number of requests with a fault.
     pub faults: u64,
-    /// Size of the bodies of all requests in bytes.
+    /// Total size of all request bodies, in bytes.
     pub sent_bytes: u64,
-    /// Size of all answers of the server in bytes.
+    /// Total size of the server's responses, in bytes.
     pub received_bytes: u64,
 }
 
@@ -117,7 +117,7 @@ impl Proxy {
     /// Starts a proxy without faults for the server at `endpoint`, which is `http://HOST:PORT`.
     ///
     /// # Panics
-    /// No port is free.
+    /// Panics if no port is free.
     pub fn before(endpoint: &str) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         let shared = Arc::new(Shared {
@@ -142,29 +142,29 @@ impl Proxy {
         format!("http://{}", self.address)
     }
 
-    /// Lets `rule` choose the fault of each later request. It replaces the earlier rule.
+    /// Lets `rule` choose the fault for each later request, replacing the previous rule.
     pub fn set_rule(&self, rule: impl FnMut(&Request) -> Option<Fault> + Send + 'static) {
         *lock(&self.shared.rule) = Box::new(rule);
     }
 
-    /// Disturbs only the next request that matches.
+    /// Injects a fault into the next matching request only.
     pub fn fail_once(&self, fault: Fault, matches: impl Fn(&Request) -> bool + Send + 'static) {
         let mut fault = Some(fault);
         self.set_rule(move |request| fault.take_if(|_| matches(request)));
     }
 
-    /// Gives one of `faults` to about one in `one_in` requests. The seed determines the sequence of choices.
+    /// Injects one of `faults` into about one in `one_in` requests. The seed determines the sequence of choices.
     pub fn fail_at_random(&self, seed: u64, one_in: u64, faults: &[Fault]) {
         let mut rule = random_rule(seed, one_in, faults);
         self.set_rule(move |_| rule());
     }
 
-    /// Passes all later requests on.
+    /// Forwards all later requests without faults.
     pub fn heal(&self) {
         self.set_rule(|_| None);
     }
 
-    /// Returns what the proxy has seen since its start.
+    /// Returns what the proxy has seen since it started.
     pub fn counts(&self) -> Counts {
         lock(&self.shared.counts).clone()
     }
@@ -197,7 +197,7 @@ impl Drop for Proxy {
 }
 
 impl Shared {
-    /// Serves one connection until it ends.
+    /// Serves one connection until it closes.
     fn serve(&self, mut client: &TcpStream) -> io::Result<()> {
         client.set_nodelay(true)?;
         let mut reader = BufReader::new(client);
@@ -260,12 +260,12 @@ impl Shared {
         sleep(wait);
     }
 
-    /// Returns the server's answer as it was sent.
+    /// Returns the server's raw response.
     fn ask_server(&self, request: &Request, body: &[u8]) -> io::Result<Vec<u8>> {
         let mut server = TcpStream::connect(&self.server)?;
         server.set_nodelay(true)?;
         server.write_all(request.head.as_bytes())?;
-        // A server may answer before it has read the body.
+        // A server may respond before it has read the body.
         drop(server.write_all(body));
         let mut reader = BufReader::new(server);
         let head = read_head(&mut reader)?;
@@ -321,7 +321,7 @@ fn content_length(head: &str) -> usize {
     header(head, "content-length").and_then(|value| value.parse().ok()).unwrap_or(0)
 }
 
-/// Copies `length` bytes, at most `rate` bytes a second.
+/// Copies `length` bytes, at no more than `rate` bytes per second.
 fn transfer(from: &mut impl Read, to: &mut impl Write, mut length: usize, rate: Option<u64>) -> io::Result<()> {
     let mut buffer = vec![0; length.min(if rate.is_some() { STEP_BYTES } else { 1 << 20 })];
     while length > 0 {

@@ -1,7 +1,6 @@
 //! Loopback addresses for clusters.
 //!
-//! All ports are below the range for outgoing connections. The port of a dead member therefore
-//! stays free until it returns.
+//! All ports are below the ephemeral range, so a dead member's port stays free until the member comes back.
 
 use std::collections::VecDeque;
 use std::io;
@@ -16,7 +15,7 @@ const PORTS: Range<u16> = 10_000..30_000;
 const BLOCK: u16 = 100;
 /// A process that needs more blocks gives up its oldest one.
 const BLOCKS_PER_PROCESS: usize = 20;
-/// Largest number of clusters of one process at a time.
+/// Maximum number of clusters that one process can run at a time.
 const CLUSTERS_PER_PROCESS: u32 = 250;
 const PROCESSES: u32 = 65_000;
 /// Above 127.0.0.x and 127.0.1.x, which systems use themselves.
@@ -66,11 +65,11 @@ pub fn is_free(port: u16) -> bool {
     check_free(Ipv4Addr::LOCALHOST, port).is_ok()
 }
 
-/// Returns an address of 127.0.0.0/8 on which these ports are free. It is made from the process id
-/// and a counter, so each cluster can use the same ports. Only Linux has all these addresses.
+/// Returns an address in 127.0.0.0/8 on which these ports are free. It is derived from the process id and a counter, so
+/// every cluster can use the same ports. Only Linux provides all these addresses.
 ///
 /// # Errors
-/// None of the tried addresses is free.
+/// Fails if none of the addresses it tries is free.
 pub fn own_address(ports: &[u16]) -> io::Result<Ipv4Addr> {
     let mut last = io::Error::other("no address was tried");
     for _ in 0..ATTEMPTS {

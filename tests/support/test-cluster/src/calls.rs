@@ -1,4 +1,4 @@
-//! Calls to one member, without the retries of the client library.
+//! Calls to a single member, without the client library's retries.
 
 use std::time::{Duration, Instant};
 
@@ -7,7 +7,7 @@ use tarpc::client::RpcError;
 use tarpc::context::Context;
 use wire::{Endpoint, Hello};
 
-/// Timeout for a connection and for an answer.
+/// Timeout for connecting and for each reply.
 pub const CALL: Duration = Duration::from_secs(5);
 
 /// Returns a context whose deadline no test reaches.
@@ -17,10 +17,10 @@ pub fn context() -> Context {
     context
 }
 
-/// Waits for the answer to a call.
+/// Waits for the reply to a call.
 ///
 /// # Errors
-/// The connection broke, or no answer came within [`CALL`].
+/// Fails if the connection breaks, or if no reply arrives within [`CALL`].
 pub async fn call<T>(answer: impl Future<Output = Result<T, RpcError>>) -> Result<T, String> {
     match tokio::time::timeout(CALL, answer).await {
         Ok(Ok(answer)) => Ok(answer),
@@ -32,7 +32,7 @@ pub async fn call<T>(answer: impl Future<Output = Result<T, RpcError>>) -> Resul
 /// Connects to a member as a client.
 ///
 /// # Errors
-/// The member does not welcome the client within [`CALL`].
+/// Fails if the member does not welcome the client within [`CALL`].
 pub async fn dial(endpoint: &Endpoint) -> Result<LockServiceClient, wire::DialError> {
     let hello = Hello { role: wire::Role::Client, cluster: 0, sender: 0, secret: 0 };
     let (connection, _, _) = wire::dial(None, endpoint, &hello, CALL).await?;
@@ -42,7 +42,7 @@ pub async fn dial(endpoint: &Endpoint) -> Result<LockServiceClient, wire::DialEr
 /// Renews the lease of one session.
 ///
 /// # Errors
-/// The connection broke.
+/// Fails if the connection breaks.
 pub async fn renew(service: &LockServiceClient, keep_alive: KeepAlive) -> Result<Result<Renewed, Refusal>, RpcError> {
     let answer = service.renew_waits(context(), vec![keep_alive]).await?;
     Ok(answer.and_then(|mut all| all.renewed.answers.pop().expect("one answer for each keep-alive").1))

@@ -15,7 +15,7 @@ use wire::Endpoint;
 use crate::address::free_ports;
 use crate::calls::{call, context, dial};
 
-/// Deadline for everything that must happen, also on a slow and busy machine.
+/// Deadline for anything that must happen, even on a slow and busy machine.
 pub const DEADLINE: Duration = Duration::from_secs(30);
 /// Lines of each member's log in a failure report.
 const LOG_LINES: usize = 20;
@@ -25,14 +25,14 @@ pub trait Program {
     /// Returns the command that runs this member with these arguments.
     fn command(&self, id: usize, arguments: &[String]) -> Command;
 
-    /// Returns the directory below which a cluster keeps its files.
+    /// Returns the directory under which a cluster keeps its files.
     fn files(&self) -> &Path;
 }
 
 /// A cluster of server processes with the ids 1 to n. Dropping it kills and reaps them.
 ///
-/// A change of a field takes effect at a member's next start. Lists have member 1 at index 0.
-/// Methods that return no `Result` panic if the member is not in the expected state.
+/// Changes to a field take effect the next time a member starts. In lists, member 1 is at index 0. Methods that do not
+/// return a `Result` panic if the member is not in the expected state.
 #[derive(Debug)]
 pub struct Launcher<P> {
     /// The server to start.
@@ -43,11 +43,11 @@ pub struct Launcher<P> {
     pub endpoints: Vec<Endpoint>,
     /// Members that are witnesses.
     pub witnesses: BTreeSet<usize>,
-    /// Members that only their own command line lists.
+    /// Members that are listed only on their own command line.
     pub spares: BTreeSet<usize>,
     /// Size of each member's log in MiB.
     pub log_mib: u64,
-    /// Further arguments of each member.
+    /// Extra arguments for each member.
     pub extra: Vec<Vec<String>>,
     /// Environment variables of all members.
     pub environment: Vec<(String, String)>,
@@ -57,7 +57,7 @@ pub struct Launcher<P> {
 }
 
 impl<P: Program + Default> Launcher<P> {
-    /// Starts members on free ports and waits until all serve.
+    /// Starts members on free ports and waits until all are up.
     pub async fn start(count: usize) -> Self {
         let mut cluster = Self::stopped(count);
         (1..=count).for_each(|id| cluster.spawn(id));
@@ -72,7 +72,7 @@ impl<P: Program + Default> Launcher<P> {
         cluster
     }
 
-    /// Returns members on free ports that do not run yet.
+    /// Returns members on free ports, without starting them.
     pub fn stopped(count: usize) -> Self {
         let endpoint = |port| format!("127.0.0.1:{port}").parse().expect("an address");
         Self::new(P::default(), free_ports(count).into_iter().map(endpoint).collect()).expect("a directory")
@@ -80,10 +80,10 @@ impl<P: Program + Default> Launcher<P> {
 }
 
 impl<P: Program> Launcher<P> {
-    /// Returns members with these addresses that do not run yet.
+    /// Returns members with these addresses, without starting them.
     ///
     /// # Errors
-    /// The system refuses a directory.
+    /// Fails if a directory cannot be created.
     pub fn new(program: P, endpoints: Vec<Endpoint>) -> io::Result<Self> {
         let count = endpoints.len();
         let cluster = Launcher {
@@ -107,7 +107,7 @@ impl<P: Program> Launcher<P> {
         self.spawn_with(id, &self.arguments(id));
     }
 
-    /// Starts a member with other arguments than [`Launcher::arguments`].
+    /// Starts a member with these arguments instead of [`Launcher::arguments`].
     pub fn spawn_with(&mut self, id: usize, arguments: &[String]) {
         self.open_log(id).and_then(|log| self.try_spawn(id, arguments, log.into())).expect("it starts");
     }
@@ -115,7 +115,7 @@ impl<P: Program> Launcher<P> {
     /// Starts a member with these arguments and this stderr.
     ///
     /// # Errors
-    /// The system refuses the process.
+    /// Fails if the process cannot be started.
     pub fn try_spawn(&mut self, id: usize, arguments: &[String], stderr: Stdio) -> io::Result<()> {
         let mut process = self.program.command(id, arguments);
         if self.auto_init {
@@ -159,17 +159,17 @@ impl<P> Launcher<P> {
     /// Opens a member's log for appending.
     ///
     /// # Errors
-    /// The system refuses the file.
+    /// Fails if the file cannot be opened.
     pub fn open_log(&self, id: usize) -> io::Result<File> {
         File::options().create(true).append(true).open(self.log(id))
     }
 
-    /// Returns the log of all runs of a member.
+    /// Returns a member's log across all its runs.
     pub fn logged(&self, id: usize) -> String {
         std::fs::read_to_string(self.log(id)).expect("its log")
     }
 
-    /// Returns the ends of all logs, for a failure report.
+    /// Returns the tail of every log, for a failure report.
     pub fn last_words(&self) -> String {
         let end = |id| {
             let log = std::fs::read_to_string(self.log(id)).unwrap_or_default();
@@ -180,7 +180,7 @@ impl<P> Launcher<P> {
         (1..=self.members.len()).map(end).collect()
     }
 
-    /// Whether a member was started and has not been seen to end.
+    /// Whether a member has been started and has not been seen to exit.
     pub fn is_live(&self, id: usize) -> bool {
         self.members[id - 1].is_some()
     }
@@ -190,12 +190,12 @@ impl<P> Launcher<P> {
         self.members[id - 1].as_ref().expect("it runs").id()
     }
 
-    /// Sends SIGKILL to a live member and waits for its end.
+    /// Sends SIGKILL to a live member and waits for it to exit.
     pub fn kill(&mut self, id: usize) {
         self.end(id, Signal::KILL);
     }
 
-    /// Sends SIGTERM to a live member and waits for its end.
+    /// Sends SIGTERM to a live member and waits for it to exit.
     pub fn terminate(&mut self, id: usize) -> ExitStatus {
         self.end(id, Signal::TERM)
     }
@@ -206,7 +206,7 @@ impl<P> Launcher<P> {
         child.wait().expect("its parent may wait")
     }
 
-    /// Returns the exit status of a live member that has ended by itself. It can be started again.
+    /// Returns the exit status of a live member that has exited on its own. It can then be started again.
     pub fn has_ended(&mut self, id: usize) -> Option<ExitStatus> {
         let status = self.members[id - 1].as_mut()?.try_wait().expect("its parent may ask")?;
         self.members[id - 1] = None;
@@ -219,7 +219,7 @@ impl<P> Launcher<P> {
         call(client.status(context())).await.ok()
     }
 
-    /// Waits for a primary that serves. Panics after [`DEADLINE`].
+    /// Waits for an active primary. Panics after [`DEADLINE`].
     pub async fn primary(&self) -> usize {
         let started = Instant::now();
         loop {
@@ -237,7 +237,7 @@ impl<P> Launcher<P> {
 impl<P> Drop for Launcher<P> {
     fn drop(&mut self) {
         for child in self.members.iter_mut().flatten() {
-            // It may have ended already.
+            // It may have exited already.
             drop(child.kill());
             drop(child.wait());
         }

@@ -1,7 +1,7 @@
 //! Clusters for the tests of all crates.
 //!
 //! - [`Launcher`] starts, signals and queries real server processes.
-//! - [`fake`] is a cluster in memory with switches for faults, for tests of clients.
+//! - [`fake`] is an in-memory cluster with fault switches, for client tests.
 //! - [`address`] finds free addresses, and [`calls`] talks to a member without the client library.
 //! - [`wait`] waits for a condition, with a deadline.
 //! - [`manual`] reads the code samples of a page.

@@ -4,14 +4,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::Serialize;
 
-/// Place and time of a run.
+/// Where and when a benchmark ran.
 #[derive(Clone, Debug, Serialize)]
 pub struct Machine {
     /// Seconds since 1970.
     pub unix_time_s: u64,
     /// Number of cores.
     pub cores: usize,
-    /// Load average of the last minute before the run.
+    /// One-minute load average just before the run.
     pub load: f64,
     /// Kernel version.
     pub kernel: String,

@@ -1,11 +1,11 @@
-//! The texts of `spec/secrets.txt`.
+//! The strings in `spec/secrets.txt`.
 
-/// The texts that no message may repeat.
+/// The strings that must never appear in a message.
 pub fn secrets() -> impl Iterator<Item = String> {
     texts("secret ")
 }
 
-/// The paths that a message must repeat.
+/// The paths that a message must echo back.
 pub fn mistyped_paths() -> impl Iterator<Item = String> {
     texts("plain ")
 }
@@ -15,10 +15,10 @@ fn texts(kind: &'static str) -> impl Iterator<Item = String> {
     lines.filter_map(move |line| line.strip_prefix(kind)).map(|text| text.replace("<LF>", "\n"))
 }
 
-/// Checks the output of a program that has got `secret` in `setting`.
+/// Checks the output of a process that was given `secret` in `setting`.
 ///
 /// # Panics
-/// The program has not failed with the status 2, or it has printed 10 successive bytes of the secret.
+/// Panics if the process did not exit with status 2, or if it printed 10 consecutive bytes of the secret.
 #[track_caller]
 pub fn assert_refused_without(secret: &str, setting: &str, output: &std::process::Output) {
     let printed = [&output.stdout[..], &output.stderr].concat();

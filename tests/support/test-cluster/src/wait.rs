@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use crate::DEADLINE;
 
-/// Waits until the condition holds, at most for [`DEADLINE`].
+/// Waits up to [`DEADLINE`] for the condition to hold.
 pub async fn until(what: &str, mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
@@ -17,7 +17,7 @@ pub async fn until_async(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     found(what, async || holds().await.then_some(())).await;
 }
 
-/// Repeats the search until it finds a value. Its calls can meet a failover, so it has twice the [`DEADLINE`].
+/// Repeats the search until it finds a value. Its calls can run into a failover, so it gets twice the [`DEADLINE`].
 pub async fn found<T>(what: &str, mut search: impl AsyncFnMut() -> Option<T>) -> T {
     let began = Instant::now();
     loop {
@@ -28,7 +28,7 @@ pub async fn found<T>(what: &str, mut search: impl AsyncFnMut() -> Option<T>) ->
     }
 }
 
-/// Blocks the thread until the condition holds, at most for `deadline`.
+/// Blocks the thread for up to `deadline`, until the condition holds.
 pub fn block_until(deadline: Duration, what: &str, mut holds: impl FnMut() -> bool) {
     let began = Instant::now();
     while !holds() {
@@ -36,12 +36,12 @@ pub fn block_until(deadline: Duration, what: &str, mut holds: impl FnMut() -> bo
     }
 }
 
-/// Returns the future's result, and waits at most for [`DEADLINE`].
+/// Waits up to [`DEADLINE`] for the future, and returns its result.
 pub async fn soon<F: Future>(what: &str, future: F) -> F::Output {
     tokio::time::timeout(DEADLINE, future).await.unwrap_or_else(|_| panic!("not within {DEADLINE:?}: {what}"))
 }
 
-/// Time until the next check. It grows, because a check can take the CPU from what the test waits for.
+/// Time until the next check. It grows, because checking can take CPU time away from whatever the test is waiting for.
 fn pause(began: Instant, deadline: Duration, what: &str) -> Duration {
     assert!(began.elapsed() < deadline, "not within {deadline:?}: {what}");
     (began.elapsed() / 20).clamp(Duration::from_micros(200), Duration::from_millis(50))

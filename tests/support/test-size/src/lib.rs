@@ -1,7 +1,6 @@
 //! Chooses between the short and the long run of a test, gives it random numbers, and reports a test that cannot run.
 //!
-//! `cargo test` makes the short runs. `tests/scripts/long` sets `PLUMERIA_LONG_TESTS=1` and makes the long
-//! ones.
+//! `cargo test` runs the short versions. `tests/scripts/long` sets `PLUMERIA_LONG_TESTS=1` to run the long ones.
 
 mod random;
 
@@ -19,7 +18,7 @@ pub fn short_or_long<T>(short: T, long: T) -> T {
 /// Prints and returns the seed for random faults. It is 1 unless `PLUMERIA_SEED` is set, as `tests/scripts/long` does.
 ///
 /// # Panics
-/// The variable is not a number.
+/// Panics if the variable is not a number.
 pub fn seed() -> u64 {
     let seed = std::env::var("PLUMERIA_SEED").map_or(1, |seed| seed.parse().expect("PLUMERIA_SEED is a number"));
     eprintln!("PLUMERIA_SEED={seed}");
@@ -30,7 +29,7 @@ pub fn seed() -> u64 {
 /// has no such result, so `tests/run` reads this line and counts the test as skipped, not as passed.
 ///
 /// # Panics
-/// The variable `CI` is set. CI must run each test.
+/// Panics if the `CI` variable is set, because CI must run every test.
 #[track_caller]
 pub fn skip(reason: &str) {
     assert!(std::env::var_os("CI").is_none(), "CI must not skip a test: {reason}");

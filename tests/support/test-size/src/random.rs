@@ -1,7 +1,7 @@
 //! Random numbers for tests.
 
-/// SplitMix64 (Steele, Lea and Flood, 2014). A seed gives the same numbers on each machine and with each version of
-/// the dependencies.
+/// SplitMix64 (Steele, Lea and Flood, 2014). A seed produces the same numbers on every machine, whatever the dependency
+/// versions.
 #[derive(Debug)]
 pub struct Random(pub u64);
 

@@ -1,5 +1,4 @@
-//! A small cluster for tests of the client: real sockets, one lock table in memory, and switches
-//! for faults.
+//! A small cluster for client tests, with real sockets, one in-memory lock table, and fault switches.
 
 mod service;
 mod table;
@@ -25,17 +24,17 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::task::AbortHandle;
 use wire::{Connection, Endpoint, Listener, Welcome};
 
-/// Time for which a lock taken by force stays blocked. It does not depend on the lease.
+/// How long a force-released lock stays blocked, regardless of the lease.
 const FORCED_BLOCKED: Duration = Duration::from_secs(1);
 
-/// Calls under way on one connection. More are refused.
+/// Maximum calls in flight on one connection. Further calls are rejected.
 const CALLS_MAX: usize = 256;
 
-/// Gets the number of a member and a request. Returns the answer, or `None` for the usual answer.
+/// Receives a member's number and a request. Returns the reply, or `None` for the normal reply.
 pub type Script =
     Box<dyn Fn(usize, &LockServiceRequest) -> Option<BoxFuture<'static, LockServiceResponse>> + Send + Sync>;
 
-/// Switches for faults, and counters.
+/// Fault switches and counters.
 #[derive(Default)]
 pub struct Control {
     table: Mutex<Table>,
@@ -44,32 +43,31 @@ pub struct Control {
     /// Address of each member.
     pub addresses: Mutex<Vec<String>>,
     primary: AtomicUsize,
-    /// Answers that a test gives instead of the members.
+    /// Replies that a test supplies in place of the members' own.
     pub script: OnceLock<Script>,
-    /// Number of coming submissions that the server executes but does not answer. It closes their
-    /// connection instead.
+    /// Number of upcoming submissions that the server executes without replying. It closes their connection instead.
     pub lose_answers: AtomicUsize,
-    /// No notices are sent, except in the answers to keep-alives.
+    /// Suppresses notices, except in replies to keep-alives.
     pub mute_callbacks: AtomicBool,
-    /// Keep-alives and closes are received, and never answered.
+    /// Keep-alives and closes are received but never answered.
     pub freeze: AtomicBool,
-    /// The members welcome as the first version did, which is too old for any client.
+    /// The members send the first version's welcome, which is too old for any client.
     pub is_first_version: AtomicBool,
-    /// Number of received questions whether a lock is in use, from sessions that do not hold it.
+    /// Number of is-in-use queries received from sessions that do not hold the lock.
     pub questions: AtomicUsize,
-    /// Id that the members give in their welcome. Each cluster starts with another one.
+    /// The id that the members send in their welcome. Each cluster starts with a different one.
     pub cluster: AtomicU64,
-    /// Delay of every submission, ms.
+    /// Delay applied to every submission, in ms.
     pub way_ms: AtomicU64,
-    /// Delay of every page of a watch or with values, ms.
+    /// Delay applied to every watch page and every page with values, in ms.
     pub page_ms: AtomicU64,
-    /// Spread that the answers to keep-alives announce, ms.
+    /// The spread announced in replies to keep-alives, in ms.
     pub spread_ms: AtomicU32,
     /// Prefixes whose changes clients have asked for.
     pub fetched: Mutex<BTreeSet<String>>,
     /// Number of received submissions.
     pub submissions: AtomicUsize,
-    /// Number of received requests for a status.
+    /// Number of status requests received.
     pub statuses: AtomicUsize,
     /// Number of received hellos.
     pub hellos: AtomicUsize,
@@ -80,12 +78,12 @@ pub struct Control {
 }
 
 impl Control {
-    /// Makes this member the primary. The first one has the number 0.
+    /// Makes this member the primary. Members are numbered from 0.
     pub fn set_primary(&self, member: usize) {
         self.primary.store(member, Ordering::SeqCst);
     }
 
-    /// Ends every session, like an expiry.
+    /// Ends every session, as if it had expired.
     pub fn expire_all(&self) {
         let mut table = self.table.lock();
         let sessions: Vec<SessionId> = table.sessions.values().map(|(session, _)| *session).collect();
@@ -94,17 +92,17 @@ impl Control {
         }
     }
 
-    /// Takes the lock by force. It is blocked until the holder confirms, at most for this time.
+    /// Force-releases the lock. It stays blocked until the holder confirms, or at most for this long.
     pub fn force(&self, name: &str, blocked: Duration) {
         self.table.lock().locks.get_mut(name).expect("it is held").force(|_| true, blocked);
     }
 
-    /// Grants of the lock that were ended by force and are not confirmed.
+    /// Number of the lock's force-released grants that have not been confirmed.
     pub fn unconfirmed(&self, name: &str) -> usize {
         self.table.lock().locks.get(name).map_or(0, Entry::unconfirmed)
     }
 
-    /// Number of sessions that wait for the lock.
+    /// Number of sessions waiting for the lock.
     pub fn waiters(&self, name: &str) -> usize {
         self.table.lock().locks.get(name).map_or(0, |entry| entry.queue.len())
     }
@@ -194,7 +192,7 @@ impl Cluster {
         self.control.addresses.lock().clone()
     }
 
-    /// Starts a killed member again on the same address.
+    /// Restarts a killed member on the same address.
     pub async fn restart(&self, member: usize) {
         let address = self.addresses()[member].clone();
         let control = Arc::clone(&self.control);
@@ -253,7 +251,7 @@ async fn serve(control: Arc<Control>, member: usize, mut connection: Connection)
             Extended::Auxiliary(AuxiliaryCall::BackupView) => {
                 return Ok(Extended::Auxiliary(Ok::<_, Refusal>(AuxiliaryAnswer::BackupView(Vec::new()))));
             }
-            // A member closes the connection at a call that it does not know.
+            // A member closes the connection when it receives an unknown call.
             Extended::Auxiliary(_) => {
                 server.cut.notify_one();
                 return std::future::pending().await;
@@ -268,7 +266,7 @@ async fn serve(control: Arc<Control>, member: usize, mut connection: Connection)
     tokio::select! { () = work => {}, () = cut.notified() => {} }
 }
 
-/// The welcome of the first version, which has no revision.
+/// The first version's welcome, which has no revision.
 fn first_welcome(cluster: u128, member: u64) -> Vec<u8> {
     let version = wire::VERSION.to_le_bytes();
     let accepted = [0];

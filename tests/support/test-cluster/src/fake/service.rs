@@ -1,4 +1,4 @@
-//! The answers of a fake member.
+//! How a fake member replies to calls.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -143,7 +143,7 @@ impl LockService for Server {
         Ok(RenewedWaits { renewed: RenewedSessions { answers, load }, versions })
     }
 
-    /// The list has no permits, and its version is never that of a renewal.
+    /// The list contains no permits, and its version never matches a renewal's.
     async fn list_waits(self, _: Context, session: SessionId) -> Result<SessionWaits, Refusal> {
         self.check_primary()?;
         let table = self.control.table.lock();
@@ -250,9 +250,10 @@ impl LockService for Server {
         Ok(lock_protocol::Mail { notices, questions: Vec::new() })
     }
 
-    /// The fake asks no holder, so a try ends with its timer.
+    /// The fake never asks the holder, so a try-acquire runs until its timer fires.
     async fn is_in_use(self, _: Context, session: SessionId, set: lock_protocol::LockSet) -> Result<bool, Refusal> {
-        // A try also asks if its own grant arrives just before it checks for users. That depends on the scheduler.
+        // A try-acquire also asks if its own grant arrives just before it checks for users, which depends on
+        // scheduling.
         let table = self.control.table.lock();
         let mut holders = table.locks.get(set.first()).into_iter().flat_map(|entry| &entry.holders);
         if !holders.any(|((holder, ..), _)| *holder == session) {

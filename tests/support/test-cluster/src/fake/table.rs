@@ -13,19 +13,19 @@ type Place = (SessionId, RequestNumber, Mode);
 pub(super) struct Entry {
     pub(super) holders: Vec<(Place, FencingToken)>,
     pub(super) queue: Vec<Place>,
-    /// Grants that were ended by force and are not confirmed by their release.
+    /// Force-released grants that have not yet been confirmed by a release.
     forced: Vec<Forced>,
 }
 
 struct Forced {
     session: SessionId,
     token: FencingToken,
-    /// Until then the lock is not granted without the confirmation.
+    /// Until this time, the lock is not granted again without the confirmation.
     blocked_until: Instant,
 }
 
 impl Entry {
-    /// Ends these grants by force, and returns their sessions.
+    /// Force-releases these grants, and returns their sessions.
     pub(super) fn force(&mut self, which: impl Fn(FencingToken) -> bool, blocked: Duration) -> Vec<SessionId> {
         let ended = self.holders.extract_if(.., |(_, token)| which(*token));
         let blocked_until = Instant::now() + blocked;
@@ -50,7 +50,7 @@ impl Entry {
 pub(super) struct Table {
     pub(super) ops: u64,
     pub(super) locks: BTreeMap<LockName, Entry>,
-    /// The permits of all semaphores together. They have no weights or slots, and a waiter gets none.
+    /// The permits of all semaphores combined. They have no weights or slots, and waiters are never granted one.
     permits: BTreeSet<(SessionId, RequestNumber)>,
     executed: BTreeMap<(SessionId, RequestNumber), Outcome>,
     pub(super) sessions: BTreeMap<u128, (SessionId, u64)>,
@@ -161,7 +161,7 @@ impl Table {
         outcome
     }
 
-    /// A set that has to wait gets no place. Its client asks again when it repeats the request.
+    /// A lock set that has to wait is not queued. Its client asks again when it resends the request.
     fn acquire_all(&mut self, session: SessionId, number: RequestNumber, set: &LockSet) -> Outcome {
         if set.iter().any(|(name, _)| self.locks.get(name).is_some_and(|entry| !entry.holders.is_empty())) {
             return Outcome::Queued;
@@ -196,7 +196,7 @@ impl Table {
         }
     }
 
-    /// Grants locks whose blocking time has passed. Returns whether there were any.
+    /// Grants the locks that are no longer blocked. Returns whether there were any.
     pub(super) fn on_time(&mut self) -> bool {
         let before = self.ops;
         let forced = self.locks.iter().filter(|(_, entry)| !entry.forced.is_empty());
