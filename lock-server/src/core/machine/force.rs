@@ -55,9 +55,9 @@ pub(super) struct Forced {
 
 /// The blocked locks of all live sessions, keyed by the service time at which they become free, in µs.
 #[derive(Clone, Debug, Default)]
-pub(super) struct OccupiedLocks(BTreeSet<(u64, SessionId, LockName)>);
+pub(super) struct BlockedLocks(BTreeSet<(u64, SessionId, LockName)>);
 
-impl OccupiedLocks {
+impl BlockedLocks {
     pub(super) fn insert(&mut self, until_us: u64, session: SessionId, name: LockName) {
         self.0.insert((until_us, session, name));
     }

@@ -14,7 +14,7 @@ use lock_protocol::{
     SessionId, SessionOptions,
 };
 
-use super::force::{Forced, OccupiedLocks};
+use super::force::{BlockedLocks, Forced};
 use super::leases::Leases;
 use super::limits::{EntryCount, PLACE_ENTRIES};
 use super::owners::{Owner, Owners};
@@ -80,7 +80,7 @@ pub(super) struct Sessions {
     pub(super) leases: Leases,
     pub(super) retained: RetentionIndex,
     pub(super) recoveries: Recoveries,
-    pub(super) blocked: OccupiedLocks,
+    pub(super) blocked: BlockedLocks,
     pub(super) entries: EntryCount,
     pub(super) owners: Owners,
     /// Number of parking sessions, including dead ones.
