@@ -16,6 +16,8 @@ export CGO_CFLAGS=-O0
 export PYO3_NO_PYTHON=1
 # Without its cache of bytecode, Python would compile its imports at each start.
 unset PYTHONDONTWRITEBYTECODE
+# The tests must use this checkout's server, not one that the user has installed.
+unset PLUMERIA_SERVER
 
 # LOCK_BIN is the directory with lock-server, lockctl and the native modules. If it is not set, this builds them.
 need_programs() {

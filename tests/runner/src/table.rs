@@ -195,7 +195,7 @@ fn assigned_command(line: &str) -> Option<&str> {
 }
 
 fn default_limit() -> Duration {
-    Duration::from_mins(30)
+    Duration::from_mins(45)
 }
 
 fn alone() -> String {
