@@ -45,7 +45,8 @@ MOMENTS = ("between-transactions", "before-write", "before-read", "before-commit
 
 
 class Violation(Exception):
-    """The database and the transfers disagree, a token decreased, or a job ran twice."""
+    """The database and the transfers disagree, a token decreased, or a job ran
+    twice."""
 
 
 class Worker:
