@@ -5,14 +5,14 @@ import java.util.Optional;
 import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
 
-/** Checks the JVM's cache of host names. A library can neither bypass it nor set it for itself alone. */
+/** Checks the JVM's DNS cache, which a library can neither bypass nor configure just for itself. */
 final class AddressCache {
     private static final long JDK_DEFAULT_S = 30;
     private static final Pattern FIXED_HOST = Pattern.compile("localhost|[0-9.]+|.*:.*");
 
     private AddressCache() {}
 
-    /** Returns a warning if a cached address of a member can use up more than a third of the lease. */
+    /** Returns a warning if a member's cached address could use up more than a third of the lease. */
     static Optional<String> warning(Settings settings) {
         long ttl = seconds(
                 Security.getProperty("networkaddress.cache.ttl"),

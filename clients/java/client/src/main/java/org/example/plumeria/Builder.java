@@ -41,7 +41,7 @@ public final class Builder {
     private Runnable onSessionLost = () -> {};
     private final List<Listener> listeners = new ArrayList<>();
     private boolean isStrict;
-    /** Tests replace it. */
+    /** Replaced in tests. */
     LongSupplier wallClockMs = System::currentTimeMillis;
 
     Builder() {}
@@ -293,7 +293,7 @@ public final class Builder {
         return connected;
     }
 
-    /** A test's cluster replaces the one of the variable. */
+    /** A test cluster takes precedence over the cluster in the environment variable. */
     private @Nullable Credentials line() {
         String line = TestHooks.hasCluster() ? "" : variable("LOCK_CREDENTIALS", "");
         return line.isEmpty() ? credentials : Credentials.parse("LOCK_CREDENTIALS", line);
@@ -353,8 +353,8 @@ public final class Builder {
     }
 
     /**
-     * Removes what env files leave around a value: a byte order mark, white space and one pair of quotes. Credentials
-     * of the program replace all variables.
+     * Strips what env files leave around a value: a byte order mark, whitespace and one pair of quotes. Credentials set
+     * by the application override all environment variables.
      */
     private String variable(String name, String fallback) {
         if (credentials != null) {
@@ -368,7 +368,7 @@ public final class Builder {
         return value.isEmpty() ? fallback : value;
     }
 
-    /** Refuses a negative time, and cuts one above 30 years, so that no deadline overflows. */
+    /** Rejects a negative duration, and caps it at 30 years so that no deadline overflows. */
     static Duration bounded(String what, Duration time) {
         if (time.isNegative()) {
             throw new IllegalArgumentException(what + " must not be negative, but it is " + Durations.readable(time));
@@ -376,7 +376,7 @@ public final class Builder {
         return time.compareTo(LONGEST) > 0 ? LONGEST : time;
     }
 
-    /** Like {@link #bounded}, but rejects zero, with which the caller would get a lock that is already lost. */
+    /** Like {@link #bounded}, but also rejects zero, which would give the caller a lock that is already lost. */
     static Duration maxHold(Duration time) {
         if (time.isZero()) {
             throw new IllegalArgumentException("maxHold (or ShedLock's lockAtMostFor) must be greater than 0; "

@@ -7,7 +7,7 @@ import java.util.SequencedSet;
 import java.util.Set;
 import org.jspecify.annotations.Nullable;
 
-/** Decides which idle locks stay with the client (C1). Any decision is safe. */
+/** Decides which idle locks the client keeps (C1). Any decision is safe. */
 final class Cache {
     private static final long HOT_IDLE = 200 * Clerk.MS;
 
@@ -24,12 +24,12 @@ final class Cache {
         trials = new Trials(clerk.settings.cacheLocks());
     }
 
-    /** Starts an acquisition without a waiter if the lock is cached and free. Call it outside a step. */
+    /** Starts an acquisition without creating a waiter if the lock is cached and free. Call it outside a step. */
     @Nullable
     Guard use(String name, Mode mode, Caching caching, Purpose purpose, int allowed) {
         clerk.hooks.refuseInHook();
         if (purpose != Purpose.MANUAL) {
-            // The end of the critical section must not overflow the stack.
+            // Make sure that the stack cannot overflow when the critical section ends.
             Headroom.require(Headroom.CALL_FRAMES);
         }
         Guard guard =
@@ -74,7 +74,7 @@ final class Cache {
         }
     }
 
-    /** Decides after the first acquisition of a grant whether the lock stays, and enters it if so. */
+    /** Decides, after a grant's first acquisition, whether to cache the lock, and adds it to the cache if so. */
     boolean admits(LocalLock lock, Caching caching) {
         if (caching == Caching.NEVER || clerk.settings.cacheLocks() == 0) {
             return false;
@@ -124,7 +124,7 @@ final class Cache {
         }
     }
 
-    /** The cluster is near its limit of locks. */
+    /** Called when the cluster is close to its lock limit. */
     void onNearLockLimit() {
         evict(explicit, Clerk.SECOND);
     }
@@ -132,7 +132,7 @@ final class Cache {
     private void evict(Set<LocalLock> locks, long idle) {
         for (LocalLock lock : locks) {
             if (lock.users == 0 && clerk.now - lock.usedAt >= idle) {
-                // A rest loses no trial, because it does not show that locks move between clients.
+                // Going idle does not count as a lost trial, since it does not show that locks move between clients.
                 lock.heldGrant().isOnTrial = false;
                 lock.giveUp();
             }

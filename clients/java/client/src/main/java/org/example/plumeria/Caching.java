@@ -1,6 +1,6 @@
 package org.example.plumeria;
 
-/** Whether a lock stays with the client after an acquisition ends (C1). */
+/** Whether the client keeps a lock after an acquisition ends (C1). */
 enum Caching {
     HOT,
     EXPLICIT,

@@ -11,11 +11,12 @@ import org.example.plumeria.wire.Outcome;
 import org.jspecify.annotations.Nullable;
 
 /**
- * A local user with a ticket. It gets a grant that the cluster has made for its secret, ahead of all waiters (C13). If
- * it {@link #waits}, it is also among the lock's waiters, and repeats a refused claim as often as a renewal.
+ * A local caller with a ticket. The cluster grants it the lock in exchange for the ticket's secret, ahead of all
+ * waiters (C13). If it {@link #waits}, it also joins the lock's waiters, and retries a rejected claim at the renewal
+ * interval.
  */
 final class Claim extends LockWaiter implements Outbox.Handler {
-    /** Longest time for which a lock can be parked. */
+    /** Maximum time that a lock can stay parked. */
     private static final long TRANSFER_MAX = 3600 * Clerk.SECOND;
 
     private final Ticket ticket;
@@ -87,7 +88,7 @@ final class Claim extends LockWaiter implements Outbox.Handler {
             fail(new TicketSpentException(name));
         } else if (locks.get(0).waiters.contains(this)) {
             endClaim();
-            // A timer that is due can run after its cancellation.
+            // A timer that is already due can still fire after being cancelled.
             repetition = clerk.after(clerk.pace.renewalInterval(true, false), () -> {
                 if (repetition != null) {
                     beginClaim();
@@ -104,7 +105,7 @@ final class Claim extends LockWaiter implements Outbox.Handler {
         clerk.claims.computeIfPresent(locks.get(0), (lock, all) -> all.remove(this) && all.isEmpty() ? null : all);
     }
 
-    /** While the session holds the lock, the lock is not parked, so all other tickets are spent. */
+    /** A lock that the session holds cannot be parked, so all other tickets must be spent. */
     void settle(LocalLock lock) {
         Session session = clerk.session;
         if (session != null && !session.cluster.equals(ticket.cluster)) {
@@ -128,20 +129,23 @@ final class Claim extends LockWaiter implements Outbox.Handler {
         return outbox.number(Command.claim(name, ticket.secret), this);
     }
 
-    /** Returns this claim while it waits, and otherwise the next one with the same ticket. */
+    /** Returns this claim if it is still waiting, or else the next claim with the same ticket. */
     private Optional<Claim> heir() {
         return locks.get(0).claims().stream()
                 .filter(other -> Arrays.equals(other.ticket.secret, ticket.secret))
                 .findFirst();
     }
 
-    /** Without a user, a repetition would only spend the ticket. A cancel ends the grant only if there is one. */
+    /**
+     * If no caller is left, resending the claim would only spend the ticket. A cancel is sent instead, which ends the
+     * grant if there is one.
+     */
     @Override
     public Outbox.Entry repeat(Outbox.Entry entry, Outbox outbox) {
         return heir().isPresent() ? entry : locks.get(0).cancel(outbox, entry.request.number());
     }
 
-    /** Only a grant ends the session's place in the primary's queue. */
+    /** The session keeps its place in the primary's queue unless the claim is granted. */
     @Override
     public void onOutcome(long asked, Outcome outcome) {
         LocalLock lock = locks.get(0);
@@ -152,7 +156,7 @@ final class Claim extends LockWaiter implements Outbox.Handler {
                 lock.onAcquire(new LocalLock.Place(asked, Mode.EXCLUSIVE, false), outcome);
                 heir().ifPresent(heir -> heir.own = lock.grant);
             }
-            // A release confirms the end of the forced grant. The claim is then sent again.
+            // A release acknowledges the forced release, and the claim is then resent.
             case ALREADY_HELD -> lock.onForced(outcome.token());
             case DENIED, LIMIT_REACHED -> fail(RefusedException.of(name, outcome));
             default -> onSpent();

@@ -23,17 +23,19 @@ import org.example.plumeria.wire.Notice;
 import org.jspecify.annotations.Nullable;
 
 /**
- * All state of a client. Waiters belong to the client and outlive a session. Grants and places belong to a session.
+ * All of a client's state. Waiters belong to the client and outlive a session, while grants and queue places belong to
+ * a session.
  *
  * <p>Invariants:
  *
  * <ul>
- *   <li>One mutex guards this object and all that it refers to. No code blocks or calls the program under it.
- *   <li>Each step begins by reading the clocks, and ends the lease if its time is over. So safety depends on no
- *       timer, and a late renewal revives no lost hold (L10).
+ *   <li>One mutex guards this object and everything it refers to. Code that holds it never blocks or calls the
+ * application.
+ *   <li>Each step starts by reading the clocks and expiring the lease if it has run out. Safety therefore never depends
+ *       on a timer, and a late renewal cannot revive a lost hold (L10).
  *   <li>A hold is valid only while the lease is live and its grant is neither released nor forced.
- *   <li>A step ends normally or with a {@link PlumeriaException}. Any other failure may have left half a change, so
- *       it closes the client (C12).
+ *   <li>A step either returns normally or throws a {@link PlumeriaException}. Any other failure may have left a change
+ *       half done, so it closes the client (C12).
  * </ul>
  *
  * <p>Times are in ns.
@@ -41,7 +43,7 @@ import org.jspecify.annotations.Nullable;
 final class Clerk {
     static final long MS = 1_000_000;
     static final long SECOND = 1000 * MS;
-    /** Longest wait of a try or query for a primary. It grows in a slow cluster. */
+    /** How long a try-acquire or query waits for a primary. The wait is extended in a slow cluster. */
     static final long ANSWER_WAIT = 5 * SECOND;
 
     private static final long ORIGIN = System.nanoTime();
@@ -50,26 +52,27 @@ final class Clerk {
     final Settings settings;
     final Executor callbacks = Threads.withCurrentLoader(Threads.CALLBACKS);
     private final Mutex mutex = new Mutex();
-    /** Completes at the next write, outcome or end of a link or hold. Null if no thread waits for that. */
+    /** Completes on the next write or outcome, or when a link or hold ends. Null if no thread is waiting for it. */
     private @Nullable Promise<Boolean> progress;
 
     final Map<String, LocalLock> locks = new HashMap<>();
-    /** Claims without a result. They are rare, so a lock has no field for them. */
+    /** Pending claims. They are too rare to deserve a field in every lock. */
     final Map<LocalLock, List<Claim>> claims = new HashMap<>();
-    /** The locks with a shared grant that another session waits for. */
+    /** Locks that are held in shared mode while another session is waiting for them. */
     final Set<LocalLock> yielding = new LinkedHashSet<>();
 
     final Set<Waiter<?>> waiters = new LinkedHashSet<>();
     final Set<PermitWaiter> permits = new LinkedHashSet<>();
     /**
-     * A try must not fail because of the client's own releases, so it waits for the earlier ones. A semaphore's line has
-     * the permits whose release has no answer yet, and the tries behind them. No line is empty.
+     * A try-acquire must not fail because of the client's own releases, so it waits for earlier ones to finish. A
+     * semaphore's line holds the permits whose release is still unanswered, and the try-acquires behind them. A line is
+     * never empty.
      */
     final Map<String, SequencedSet<PermitWaiter>> permitLines = new HashMap<>();
-    /** Callers that wait for a session. */
+    /** Callers that are waiting for a session. */
     final Set<Promise<Boolean>> connecting = new LinkedHashSet<>();
 
-    /** Number of tries that have succeeded since the last one failed, apart from those of cached locks. */
+    /** Number of successful try-acquires since the last failed one, not counting those on cached locks. */
     long successfulTries;
 
     final Refusals refusals = new Refusals();
@@ -89,28 +92,28 @@ final class Clerk {
     final Ticker ticker;
     final Writer writer = new Writer(this);
 
-    /** The clocks at the start of the step. */
+    /** The clock readings at the start of the step. */
     long now;
 
     long wall;
-    /** Number of waiters so far. */
+    /** Number of waiters that have arrived so far. */
     long arrivals;
-    /** Greatest token or session id so far, in any session. */
+    /** Highest token or session id seen so far, across all sessions. */
     long greatestToken;
 
     volatile @Nullable Session session;
 
     volatile @Nullable Link link;
-    /** The error that has closed the client. The next step cleans up. */
+    /** The error that closed the client. The next step cleans up after it. */
     volatile @Nullable Throwable failure;
-    /** Whether the lease is in force. If not, no user starts and no hook runs. */
+    /** Whether the lease is valid. If it is not, no acquisition starts and no hook runs. */
     boolean isLive;
 
     boolean isClosing;
     volatile boolean isStopped;
     private boolean isStarted;
     long sessionEndedAt;
-    /** First of the holds that count as users. */
+    /** Head of the list of holds that count as users. */
     private @Nullable HoldState holds;
 
     private final Queue<LocalLock> touched = new ArrayDeque<>();
@@ -136,7 +139,7 @@ final class Clerk {
         });
     }
 
-    /** Runs one step under the mutex. On a nearly full stack, it fails before it changes anything. */
+    /** Runs one step under the mutex. If the stack is nearly full, it fails before changing anything. */
     <T> T get(Supplier<T> work) {
         if (!mutex.isHeldByCurrentThread()) {
             Headroom.require(Headroom.CALL_FRAMES);
@@ -144,7 +147,7 @@ final class Clerk {
         return getOrClose(work);
     }
 
-    /** Like {@link #get} without the check of the stack, for a step that must be fast or must not be left out. */
+    /** Like {@link #get} but without the stack check, for a step that must be fast or must not be skipped. */
     <T> T getOrClose(Supplier<T> work) {
         if (mutex.isHeldByCurrentThread()) {
             return work.get();
@@ -153,8 +156,8 @@ final class Clerk {
             return mutex.run(() -> runStep(work));
         } finally {
             writer.unparkIfDue();
-            // Each step begins with the cleanup after a failure, so an empty one is enough.
-            // The timer repeats a step of its own that has failed.
+            // Every step starts by cleaning up after a failure, so an empty step is enough. The timer retries its own
+            // failed steps.
             if (failure != null && !isStopped && !Threads.isVital()) {
                 after(0, () -> {});
             }
@@ -175,7 +178,7 @@ final class Clerk {
         } catch (PlumeriaException e) {
             throw e;
         } catch (RuntimeException | Error e) {
-            // No call is certain to work here.
+            // Any method call could fail at this point.
             if (failure == null) {
                 failure = e;
             }
@@ -194,7 +197,7 @@ final class Clerk {
                 }));
     }
 
-    /** Runs work outside a step, without which the client cannot go on. */
+    /** Runs work outside a step, and closes the client if it fails, because the client cannot continue without it. */
     void runOrClose(Runnable work) {
         try {
             work.run();
@@ -207,7 +210,7 @@ final class Clerk {
         }
     }
 
-    /** Whether the lease is in force at this monotonic time. It needs no mutex. */
+    /** Whether the lease is valid at the given monotonic time. This does not need the mutex. */
     boolean isLeased(long mono) {
         Session current = session;
         return failure == null
@@ -215,7 +218,7 @@ final class Clerk {
                 && current.lease.left(mono, settings.wallClockMs().getAsLong() * MS) > 0;
     }
 
-    /** Sets the clocks of this step, and ends the lease if its time is over. */
+    /** Reads the clocks for this step, and expires the lease if it has run out. */
     private void readClocks() {
         now = mono();
         wall = settings.wallClockMs().getAsLong() * MS;
@@ -233,7 +236,7 @@ final class Clerk {
             ticker.soon();
             events.onChange(Change.SUSPENDED);
             for (HoldState hold : holds()) {
-                // After a step of the wall clock, users get the rest of the lease to stop.
+                // If the wall clock has jumped, users still get the rest of the lease to stop.
                 hold.guaranteed = Math.max(hold.guaranteed, current.lease.deadline());
                 hold.onLeaseEnded(-left);
             }
@@ -245,7 +248,7 @@ final class Clerk {
         }
     }
 
-    /** Waits outside a step until the condition holds, at most for this time. It ignores interrupts. */
+    /** Waits outside a step until the condition holds or the given time has passed. Ignores interrupts. */
     boolean await(long time, BooleanSupplier condition) {
         for (long began = mono(); ; ) {
             Optional<Promise<Boolean>> next = getOrClose(() -> {
@@ -286,7 +289,7 @@ final class Clerk {
         return session == null ? 0 : session.lease.margin();
     }
 
-    /** Whether a primary answers, as far as the client knows. */
+    /** Whether a primary is responding, as far as the client knows. */
     boolean isServed() {
         return isLive && link != null && !link.isSuspect();
     }
@@ -306,7 +309,7 @@ final class Clerk {
                 + (session == null ? settings.connectTimeout().toNanos() : 0);
     }
 
-    /** The error of a call that no primary has served. If the cluster is full, its cause names the limit. */
+    /** Returns the error for a call that no primary served. If the cluster is full, its cause identifies the limit. */
     PlumeriaException unavailable(String name, boolean isTimeout) {
         String failures = keeper.route.failures();
         UnavailableException failure = new UnavailableException(name, failures, isTimeout, keeper.route.remedy());
@@ -320,7 +323,7 @@ final class Clerk {
         return new ClosedException(name, failure);
     }
 
-    /** Checks that the client takes new work. From the first call on, it keeps a session. */
+    /** Checks that the client accepts new work. From the first call on, the client maintains a session. */
     void start(String name) {
         if (isClosing) {
             throw closed(name);
@@ -334,7 +337,7 @@ final class Clerk {
         }
     }
 
-    /** Settling removes the state again when it is not needed. */
+    /** Settling removes the state again if it is not needed. */
     LocalLock lock(String name) {
         return locks.computeIfAbsent(name, _ -> new LocalLock(this, name));
     }
@@ -360,7 +363,9 @@ final class Clerk {
         }
     }
 
-    /** Returns the requester's place in the outbox. Without a session it has none, and the next one settles it. */
+    /**
+     * Returns the requester's place in the outbox. Without a session it has no place, and the next session settles it.
+     */
     Outbox.Due setDue(Outbox.Requester requester, Outbox.Due before, Outbox.Due due) {
         if (session != null && due != before) {
             session.outbox.move(requester, before, due);
@@ -412,12 +417,13 @@ final class Clerk {
         if (grant.lastUser != null && grant.lastUser.isInUse()) {
             return true;
         }
-        // Only a shared grant can have further users. A list of them would slow down each acquisition of a cached lock.
+        // Only a shared grant can have other users. Keeping a list of them would slow down every acquisition of a
+        // cached lock.
         return grant.mode == Mode.SHARED
                 && holds().stream().anyMatch(hold -> hold.grants.contains(grant) && hold.isInUse());
     }
 
-    /** The primary blocks a forced lock for the current lease, so its users get that time to stop (L23). */
+    /** The primary blocks a forcibly released lock for the current lease, so its users have that long to stop (L23). */
     void force(Predicate<HoldState> isForced) {
         for (HoldState hold : holds()) {
             if (isForced.test(hold)) {
@@ -427,12 +433,12 @@ final class Clerk {
         }
     }
 
-    /** Returns whether a revoke was new to the client. */
+    /** Returns whether the notices included a revoke that the client had not seen before. */
     boolean onNotices(List<Notice> notices) {
         boolean isNews = false;
         for (Notice notice : notices) {
             if (notice.kind() == Notice.Kind.PERMIT_GRANTED || notice.kind() == Notice.Kind.PERMIT_FORCED) {
-                // The client forgets a permit only after its release, which also confirms a forced end.
+                // The client only forgets a permit after releasing it, which also acknowledges a forced release.
                 PermitWaiter permit = openSession().permits.get(notice.acquire());
                 if (permit != null) {
                     permit.onNotice(notice);
@@ -450,7 +456,7 @@ final class Clerk {
         return isNews;
     }
 
-    /** Counts the lease from the time at which an answered request was sent (L2). */
+    /** Measures the lease from the time when the answered request was sent (L2). */
     void onRenewed(Lease renewed) {
         Session current = openSession();
         if (renewed.startMono() >= current.lease.startMono()) {
@@ -470,13 +476,16 @@ final class Clerk {
         }
     }
 
-    /** Fails all callers that wait. */
+    /** Fails all waiting callers. */
     void failWaiters(Function<String, RuntimeException> failure) {
         List.copyOf(waiters).forEach(waiter -> waiter.fail(failure.apply(waiter.name)));
         List.copyOf(connecting).forEach(caller -> caller.fail(failure.apply("")));
     }
 
-    /** Fails all calls unless the client has a session. That one keeps trying, since the operator may repair the fault. */
+    /**
+     * Fails all calls unless the client has a session. A client with a session keeps trying, since the operator may fix
+     * the problem.
+     */
     void refuseWithoutSession(Function<String, RuntimeException> failure) {
         if (session == null) {
             failWaiters(failure);
@@ -484,7 +493,7 @@ final class Clerk {
         }
     }
 
-    /** Ends the session on this side. Waiters go on in the next one. */
+    /** Ends the session locally. Waiters carry over to the next session. */
     void endSession(String why) {
         Session ended = session;
         if (ended == null) {
@@ -516,7 +525,7 @@ final class Clerk {
         }
     }
 
-    /** Ends all work and all threads. The cluster is not told. */
+    /** Stops all work and all threads without notifying the cluster. */
     void stop() {
         if (isStopped) {
             return;

@@ -9,9 +9,9 @@ import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.function.BooleanSupplier;
 import org.example.plumeria.wire.Call;
 
-/** The end of a client (C5). The methods that wait run outside a step. */
+/** Shuts a client down (C5). Methods that wait must run outside a step. */
 final class Closing {
-    /** Longest wait for users, unless the lease is shorter or a user has a promise. */
+    /** How long to wait for users, unless the lease is shorter or a user has been promised more time. */
     private static final long USERS_WAIT = 15 * Clerk.SECOND;
 
     private Closing() {}
@@ -21,7 +21,7 @@ final class Closing {
         closeWhen(clerk, 0, () -> true);
     }
 
-    /** The close begins in the step in which the condition holds. Returns false if it does not within this time. */
+    /** Starts closing in the same step that finds the condition true. Returns false if that does not happen in time. */
     private static boolean closeWhen(Clerk clerk, long time, BooleanSupplier condition) {
         List<HoldState> users = new ArrayList<>();
         AtomicBoolean isFirst = new AtomicBoolean();
@@ -51,7 +51,7 @@ final class Closing {
     static void closeAfterBlocks(Clerk clerk) {
         clerk.hooks.refuseInHook();
         clerk.step(() -> {
-            // The JVM may exit before the close, so the hooks of cached locks run first.
+            // The JVM may exit before the client closes, so run the hooks for cached locks first.
             if (clerk.sections.needSession()) {
                 idleLocks(clerk).forEach(LocalLock::giveUp);
             }
@@ -69,7 +69,7 @@ final class Closing {
         });
     }
 
-    /** Returns false if another caller closes the client. */
+    /** Returns false if another caller is already closing the client. */
     private static boolean begin(Clerk clerk, List<HoldState> users) {
         if (clerk.isClosing) {
             return false;
@@ -106,7 +106,7 @@ final class Closing {
             }
         }
         if (areUsersLeft) {
-            // The session ends with its lease, so each promise holds and the lock delay applies.
+            // The session is left to expire, so all promises are kept and the lock delay applies.
             clerk.log(
                     Level.WARNING,
                     "the client is closing while guards are open, so their locks stay held until the lease expires; "
@@ -138,8 +138,8 @@ final class Closing {
     }
 
     /**
-     * Stops a client whose step has failed. It trusts no state of a lock, so it releases none, and the lease applies. If
-     * it fails itself, the next step repeats it.
+     * Stops a client after a failed step. The locks' state can no longer be trusted, so nothing is released and the
+     * lease is left to expire. If this method fails too, the next step retries it.
      */
     static void afterFailure(Clerk clerk) {
         Headroom.require(Headroom.CALL_FRAMES);
@@ -173,7 +173,7 @@ final class Closing {
         Optional<Session> abandoned = clerk.get(() -> {
             Session session = clerk.session;
             if (session != null) {
-                // Until the cluster has answered, no user starts and no lock goes back.
+                // Until the cluster responds, no acquisition starts and no lock is given back.
                 session.isAbandoned = true;
                 clerk.isLive = false;
                 clerk.holds().forEach(hold -> hold.invalidate(Loss.SESSION_LOST));

@@ -9,19 +9,19 @@ import java.nio.file.Path;
 import java.util.stream.Stream;
 
 /**
- * Keeps spare connections out of the second half of the process's file descriptors, which is left to the application
- * and to searches.
+ * Opens spare connections only within the first half of the process's file descriptor limit, leaving the rest to the
+ * application and to searches.
  *
- * <p>It reads Linux's /proc, so other systems have no budget. The JDK reports the same numbers only through the module
- * jdk.management, which is slow to start and may be missing from a jlink image.
+ * <p>This relies on Linux's /proc, so no budget is enforced on other systems. The JDK only exposes the same numbers
+ * through the jdk.management module, which is slow to start and may be missing from a jlink image.
  */
 final class Descriptors {
     /** All clients share one count, so that they cannot all take the same free descriptor. */
     static final Descriptors OF_PROCESS = new Descriptors("/proc/self");
 
-    /** A count stays valid for this multiple of the time that it took, because it reads an entry for each open file. */
+    /** Counting reads an entry for each open file, so the result is reused for this multiple of the time it took. */
     private static final long VALID_FACTOR = 1000;
-    /** A count can also be slow because the JVM is new or has paused, so its validity has a limit. */
+    /** Counting can also be slow because the JVM has just started or was paused, so the reuse time is capped. */
     private static final long VALID_MAX = 10 * Clerk.SECOND;
     /** More descriptors than a process can have. */
     private static final long UNLIMITED = Integer.MAX_VALUE;
@@ -29,16 +29,16 @@ final class Descriptors {
     private static final String LIMIT_LABEL = "Max open files";
 
     private final String processDirectory;
-    /** Number of descriptors that are left in the first half. It is negative if the process uses more. */
+    /** Number of descriptors left in the first half. Negative if the process uses more than half. */
     private long room;
-    /** Monotonic time at which {@link #room} must be counted again. */
+    /** Monotonic time at which {@link #room} must be recounted. */
     private long expires = Long.MIN_VALUE;
 
     Descriptors(String processDirectory) {
         this.processDirectory = processDirectory;
     }
 
-    /** Returns whether a spare connection may be opened, and counts it. */
+    /** Returns whether a spare connection may be opened, and if so counts it as open. */
     synchronized boolean take() {
         refresh();
         if (room <= 0) {
@@ -48,7 +48,7 @@ final class Descriptors {
         return true;
     }
 
-    /** Returns whether a spare connection must be closed, and counts it as closed. */
+    /** Returns whether a spare connection must be closed, and if so counts it as closed. */
     synchronized boolean giveBack() {
         refresh();
         if (room >= 0) {
@@ -70,10 +70,11 @@ final class Descriptors {
         try (Stream<Path> open = Files.list(Path.of(processDirectory, "fd"))) {
             return readLimit() / 2 - open.count();
         } catch (NoSuchFileException | AccessDeniedException | NumberFormatException e) {
-            // Nothing shows that the process is short of descriptors.
+            // There is no sign that the process is short of descriptors.
             return UNLIMITED;
         } catch (IOException | UncheckedIOException e) {
-            // No descriptor is left for the count itself. The JDK has no type for this error, and translates its text.
+            // There is no descriptor left even for counting. The JDK has no exception type for this, and the message is
+            // localized.
             return -UNLIMITED;
         }
     }

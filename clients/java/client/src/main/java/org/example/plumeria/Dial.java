@@ -22,10 +22,10 @@ final class Dial {
     }
 
     final Endpoint endpoint;
-    /** The members that may answer. Only the dial of a spare connection names some. */
+    /** The members that are allowed to answer. Only set when dialling a spare connection. */
     final MemberSet wanted;
 
-    /** Whether it waits for a name server. The JDK has no timeout for that, and no way to cancel it. */
+    /** Whether the dial is waiting for a DNS lookup, which the JDK can neither time out nor cancel. */
     volatile boolean isResolving;
 
     /** Returns the frames that follow the hello. */
@@ -39,7 +39,10 @@ final class Dial {
         this.wanted = wanted;
     }
 
-    /** Tries all addresses of a name. At the last one it waits longer for the welcome, to keep its place in the queue. */
+    /**
+     * Tries each address of a host name. On the last one, it waits longer for the welcome so as to keep its place in
+     * the queue.
+     */
     Connection run(@Nullable Tls tls, long timeout, long welcomeTimeout) throws IOException {
         isResolving = true;
         List<? extends SocketAddress> addresses = endpoint.isUnix()
@@ -69,7 +72,7 @@ final class Dial {
         throw failure;
     }
 
-    /** Closes the socket, also if the dial has just succeeded. It never blocks. */
+    /** Closes the socket, even if the dial has just succeeded. Never blocks. */
     void cancel() {
         isCancelled = true;
         Connection connection = opening;

@@ -10,20 +10,20 @@ import org.example.plumeria.wire.Endpoint;
 import org.jspecify.annotations.Nullable;
 
 /**
- * Chooses the addresses that a {@link Search} dials. spec/search.txt has the cases on which all clients agree.
+ * Chooses the addresses that a {@link Search} dials. spec/search.txt lists the cases that all clients must agree on.
  *
- * <p>A connection can postpone a dial only until a time that is fixed in advance (L32). A failover leaves little time for
- * a handshake with every client, but any connection may have been dropped, or lead to a host that was replaced. All
- * times are monotonic.
+ * <p>A connection can only postpone a dial until a deadline that is fixed in advance (L32). A failover leaves little
+ * time for a handshake with every client, but any existing connection may have been dropped or may lead to a host that
+ * has been replaced. All times are monotonic.
  */
 final class DialChoice {
-    /** What has become of the connection that the session has used. */
+    /** The state of the connection that the session was using. */
     enum LeftState {
-        /** It still counts as a way to its member. */
+        /** The connection still counts as a route to its member. */
         LATE,
-        /** It is open, so its member may hang. */
+        /** The connection is open, so its member may be hung. */
         SILENT,
-        /** It has failed or rejected a call, or there was none. */
+        /** The connection failed or rejected a call, or there never was one. */
         GONE
     }
 
@@ -31,9 +31,9 @@ final class DialChoice {
     final List<Endpoint> tried = new ArrayList<>();
 
     LeftState leftState = LeftState.GONE;
-    /** The time at which the connections that are older than the search cease to postpone dials. */
+    /** When connections opened before the search stop postponing dials. */
     long backstop = Long.MIN_VALUE;
-    /** The end of the lease, or {@code Long.MIN_VALUE} without a session. */
+    /** When the lease expires, or {@code Long.MIN_VALUE} if there is no session. */
     long leaseEnd = Long.MIN_VALUE;
 
     /** The session's current or last connection, or null for a new session. */
@@ -42,7 +42,7 @@ final class DialChoice {
     private final Clerk clerk;
     private final Route route;
     private final Pool pool;
-    /** The primary that the latest rejection has named, and the connection of that rejection. */
+    /** The primary reported by the latest rejection, and the connection on which that rejection arrived. */
     private Lead lead = Lead.NONE;
 
     private @Nullable Spare leadSource;
@@ -54,7 +54,7 @@ final class DialChoice {
         pool = clerk.keeper.pool;
     }
 
-    /** Returns whether the rejection names another primary than the previous one did. */
+    /** Returns whether this rejection reports a different primary from the previous one. */
     boolean onRejection(Lead named, @Nullable Spare source) {
         boolean hasName = !named.equals(Lead.NONE);
         Lead before = lead;
@@ -65,7 +65,7 @@ final class DialChoice {
         return hasName && !lead.equals(before);
     }
 
-    /** A member that has gone cannot correct its lead, which therefore lasts only as long as a connection follows it. */
+    /** A member that is gone cannot correct its lead, so the lead is only kept while a connection is following it. */
     void forgetLeadOfClosedSource() {
         boolean isFollowed = pool.of(lead.member()).isPresent();
         if (leadSource != null && !pool.spares.contains(leadSource) && !isFollowed) {
@@ -74,7 +74,7 @@ final class DialChoice {
         }
     }
 
-    /** Adds what the last view says about a lead. */
+    /** Fills in a lead with information from the last view. */
     private Lead complete(Lead named) {
         for (Map.Entry<Long, Member> entry : route.members.entrySet()) {
             long id = entry.getKey();
@@ -87,32 +87,32 @@ final class DialChoice {
         return named;
     }
 
-    /** Whether the cluster has named this address. */
+    /** Whether the cluster itself has reported this address. */
     boolean isOwnAddress(Endpoint endpoint) {
         return endpoint.equals(lead.endpoint()) || route.isReported(endpoint);
     }
 
     /**
-     * Whether the address may lead to another member each time. A client that has seen the members' addresses does not
-     * use the forwarding port, so its other addresses are only aliases.
+     * Whether the address may lead to a different member each time. A client that has seen the members' addresses does
+     * not use the forwarding port, so its other addresses are only aliases.
      */
     boolean mayBeBalancer(Endpoint endpoint) {
         if (isOwnAddress(endpoint)) {
             return false;
         }
-        // Several addresses are usually the members', and redialling each would add to a rush of new clients.
+        // Multiple addresses are usually the members' own, and redialling each would add to a surge of new clients.
         if (route.members.isEmpty()) {
             return clerk.settings.endpoints().size() == 1;
         }
         return !route.hasReportedAddresses();
     }
 
-    /** Whether this member is said to be the primary. */
+    /** Whether this member is reported to be the primary. */
     boolean isNamed(long member) {
         return member == lead.member();
     }
 
-    /** Whether the session's connection is only late, and leads to this member. */
+    /** Whether the session's connection leads to this member and is merely late. */
     boolean isLateMember(long member) {
         return leftState == LeftState.LATE && left != null && left.member() == member;
     }
@@ -121,7 +121,7 @@ final class DialChoice {
         return leftState == LeftState.LATE && left != null && left.endpoint.equals(endpoint);
     }
 
-    /** The fixed time after which neither this connection nor a primary that it has named postpones a dial. */
+    /** The fixed deadline after which neither this connection nor a primary that it reported can postpone a dial. */
     long trustedUntil(Spare spare) {
         if (spare.opened.isEmpty()) {
             return backstop;
@@ -137,7 +137,7 @@ final class DialChoice {
         return clerk.now < trustedUntil(spare);
     }
 
-    /** Whether this search has opened the connection while the lease was valid. */
+    /** Whether this search opened the connection while the lease was valid. */
     private boolean wasOpenedUnderLease(Spare spare) {
         return spare.opened.isPresent() && spare.opened.getAsLong() < leaseEnd;
     }
@@ -150,22 +150,24 @@ final class DialChoice {
                 .toList();
     }
 
-    /** Whether a connection through a possible load balancer is better than the next dial, which may reach any member. */
+    /**
+     * Whether waiting on a connection through a possible load balancer beats another dial, which may reach any member.
+     */
     private boolean isWorthWaitingFor(Spare spare) {
         if (isNamed(spare.member()) || isLateMember(spare.member())) {
             return true;
         }
-        // A member that is cut off holds each greeting for seconds, so a lease allows only one such wait.
+        // A partitioned member holds each greeting for seconds, so a lease only has room for one such wait.
         return !spare.hasRejected() && !wasOpenedUnderLease(spare);
     }
 
-    /** Whether a dial, or a connection that postpones dials, leads to the member that is said to be the primary. */
+    /** Whether a dial, or a connection that postpones dials, leads to the reported primary. */
     boolean hasWayToLead() {
         if (lead.equals(Lead.NONE)) {
             return false;
         }
         Endpoint endpoint = lead.endpoint();
-        // The session's connection needs no backstop, because it turns silent unless its member keeps responding.
+        // The session's connection needs no backstop, because it counts as silent once its member stops responding.
         if (isLateMember(lead.member()) || isLateAddress(endpoint)) {
             return true;
         }
@@ -173,16 +175,16 @@ final class DialChoice {
             return false;
         }
         for (Spare spare : postponingSpares()) {
-            // A member that names its own address means another host.
+            // If a member reports its own address, it must be referring to another host.
             if (spare.member() == lead.member() || (spare != leadSource && spare.endpoints.contains(endpoint))) {
                 return true;
             }
         }
-        // The lookup of a name can outlast the lease, and another address may lead to the same member.
+        // A DNS lookup can outlast the lease, and another address may lead to the same member.
         return endpoint != null && pool.dialsOf(endpoint).stream().anyMatch(dial -> !dial.isResolving);
     }
 
-    /** Returns the address to dial, unless none is left in this round. */
+    /** Returns the next address to dial, or empty if none is left in this round. */
     Optional<Endpoint> next() {
         List<Endpoint> endpoints = route.endpointsAfter(left);
         if (lead.endpoint() != null) {
@@ -195,7 +197,7 @@ final class DialChoice {
 
     /** Whether a dial or a connection postpones the next dial of this address. */
     private boolean isCovered(Endpoint endpoint) {
-        // A load balancer may have led the running dial to a member that hangs.
+        // A load balancer may have routed the current dial to a hung member.
         if (!pool.dialsOf(endpoint).isEmpty() && !mayBeBalancer(endpoint)) {
             return true;
         }
@@ -206,7 +208,7 @@ final class DialChoice {
                 .anyMatch(spare -> spare.endpoints.contains(endpoint) && mayServe(spare.member()));
     }
 
-    /** If the primary has no address, only a forwarded connection reaches it, and one to another member is no help. */
+    /** A primary without an address can only be reached by forwarding, so a connection to another member is no help. */
     private boolean mayServe(long member) {
         boolean isLeadHidden = lead.member() != 0 && lead.endpoint() == null;
         return !isLeadHidden || member == lead.member();

@@ -5,33 +5,35 @@ import java.math.RoundingMode;
 import java.time.Duration;
 import java.util.List;
 
-/** Durations as messages show them. spec/durations.txt has examples. */
+/** Formats durations for messages. See spec/durations.txt for examples. */
 final class Durations {
-    /** Each is a thousand times the previous one. */
+    /** Each unit is a thousand times the previous one. */
     private static final List<String> SMALL_UNITS = List.of("ns", "\u00b5s", "ms", "s");
 
     private Durations() {}
 
-    /** Returns a text such as "30 ms", "1.5 s" or "2 min 30 s". It has at most one decimal or two units. */
+    /** Returns a string such as "30 ms", "1.5 s" or "2 min 30 s", with at most one decimal place or two units. */
     static String readable(Duration duration) {
         BigDecimal seconds = BigDecimal.valueOf(duration.getSeconds()).add(BigDecimal.valueOf(duration.getNano(), 9));
         return duration.isZero() ? "0 s" : (duration.isNegative() ? "-" : "") + positive(seconds.abs());
     }
 
-    /** Returns the duration, or throws an exception that names the argument {@code what}. */
+    /**
+     * Returns the duration if it is in range, or else throws an exception that refers to the argument as {@code what}.
+     */
     static Duration between(String what, Duration value, Duration min, Duration max) {
         if (value.compareTo(min) >= 0 && value.compareTo(max) <= 0) {
             return value;
         }
         String rule = what + " must be between " + readable(min) + " and " + readable(max);
-        // A value that rounds to a bound would seem to obey the rule.
+        // A value that rounds to one of the bounds would appear to be in range.
         String shown = readable(value);
         boolean looksValid = shown.equals(readable(min)) || shown.equals(readable(max));
         throw new IllegalArgumentException(looksValid ? rule : rule + ", not " + shown);
     }
 
     private static String positive(BigDecimal seconds) {
-        // Rounding comes first, so that 999.96 ms becomes "1 s" and not "1000 ms".
+        // Round first, so that 999.96 ms becomes "1 s" rather than "1000 ms".
         BigDecimal count = seconds.movePointRight(9);
         for (String unit : SMALL_UNITS) {
             BigDecimal rounded = count.setScale(1, RoundingMode.HALF_UP);

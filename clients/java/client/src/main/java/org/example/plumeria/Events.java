@@ -14,13 +14,13 @@ import java.util.function.Consumer;
 import org.example.plumeria.Listener.Change;
 import org.example.plumeria.Listener.Span;
 
-/** Delivers events to the listeners of a client (C15). Steps add the events, and never wait for a listener. */
+/** Delivers events to a client's listeners (C15). Steps only queue events, and never wait for a listener. */
 final class Events {
-    /** Most events that wait for a slow listener. */
+    /** Maximum number of events queued for a slow listener. */
     private static final int PENDING_MAX = 10_000;
-    /** Longest wait of a close for the delivery. */
+    /** How long closing the client waits for events to be delivered. */
     private static final long FLUSH_WAIT = Clerk.SECOND;
-    /** Shortest time between two logged failures of a listener. */
+    /** Minimum interval between log messages about listener failures. */
     private static final long WARNING_INTERVAL = 60 * Clerk.SECOND;
 
     /** Whether the client has a listener. */
@@ -30,12 +30,12 @@ final class Events {
     private final List<Listener> listeners;
     private final Executor thread = Threads.withCurrentLoader(Threads.pool(1, Threads.named("listener")));
     private final Queue<Consumer<Listener>> queue = new ConcurrentLinkedQueue<>();
-    /** Number of events that are queued or being delivered. The delivery runs while it is above zero. */
+    /** Number of events that are queued or being delivered. Delivery runs while this is above zero. */
     private final AtomicInteger pending = new AtomicInteger();
 
     private boolean hasDropped;
     private boolean isDisconnected;
-    /** Monotonic time from which a failure may be logged again. */
+    /** Monotonic time after which another failure may be logged. */
     private volatile long nextWarning;
 
     Events(Clerk clerk) {
@@ -48,7 +48,7 @@ final class Events {
         add(listener -> listener.onUse(use));
     }
 
-    /** An outage is one disconnection, however many members fail. */
+    /** An outage counts as a single disconnection, however many members fail. */
     void onChange(Change change) {
         if (isOn && !(change == Change.DISCONNECTED && (isDisconnected || clerk.isClosing))) {
             isDisconnected = change == Change.DISCONNECTED || (isDisconnected && change != Change.CONNECTED);
@@ -78,7 +78,10 @@ final class Events {
         } while (pending.decrementAndGet() > 0);
     }
 
-    /** Begins the spans of all listeners. Only the first end of the result counts. Call both outside a step. */
+    /**
+     * Starts a span in each listener. Ending the returned span more than once has no effect. Start and end it outside a
+     * step.
+     */
     Span onWait(String name, Listener.Kind kind) {
         List<Span> spans = new ArrayList<>();
         callEach(listeners, listener -> {
@@ -108,7 +111,7 @@ final class Events {
         }
     }
 
-    /** Waits outside a step for the delivery of the queued events. */
+    /** Waits outside a step until the queued events have been delivered. */
     void flush() {
         for (long began = Clerk.mono(); pending.get() > 0 && Clerk.mono() - began < FLUSH_WAIT; ) {
             LockSupport.parkNanos(Clerk.MS);

@@ -21,15 +21,15 @@ import org.jspecify.annotations.Nullable;
  * }</pre>
  */
 public final class Fence {
-    /** PostgreSQL's SQLSTATE for each statement after a failed one. */
+    /** PostgreSQL's SQLSTATE for any statement that follows a failed one. */
     private static final String IN_FAILED_TRANSACTION = "25P02";
     /** MySQL's error for a missing privilege. */
     private static final int TABLE_ACCESS_DENIED = 1142;
-    /** Most causes of an exception that are examined. A chain can have a cycle. */
+    /** Maximum number of causes to examine, since an exception chain can contain a cycle. */
     private static final int CAUSES_MAX = 10;
-    /** SQLSTATE of a broken connection. */
+    /** SQLSTATE for a broken connection. */
     static final String CONNECTION_FAILURE = "08006";
-    /** Longest wait for the test of a connection, in seconds. */
+    /** Timeout for testing a connection, in seconds. */
     private static final int PING_SECONDS = 10;
 
     private static final String ENCLOSED =
@@ -41,10 +41,10 @@ public final class Fence {
     private static final String ABORTED =
             "a statement failed inside the fenced transaction, so nothing was committed; let the error propagate, or wrap the statement in a savepoint";
 
-    /** The marks of all transactions whose work is running. Only those of PostgreSQL identify a transaction. */
+    /** The tags of all transactions whose work is running. Only PostgreSQL's tags identify a transaction. */
     private static final Queue<String> OPEN_TAGS = new ConcurrentLinkedQueue<>();
 
-    /** Pools of the enclosing calls. A nested call could wait forever for the row that its caller has locked. */
+    /** The pools used by enclosing calls. A nested call could wait forever for the row that its caller has locked. */
     private static final ThreadLocal<List<DataSource>> OPEN_POOLS = ThreadLocal.withInitial(ArrayList::new);
 
     /**
@@ -263,7 +263,8 @@ public final class Fence {
                 throw new FenceException(hold.name(), ABORTED, e);
             }
             if (!connection.isValid(PING_SECONDS)) {
-                // The work's exception can be a mere consequence: Hibernate's find returns null after an idle timeout.
+                // The work's exception may be only a symptom. For example, Hibernate's find returns null after an idle
+                // timeout.
                 try {
                     hold.state.checkNotLost("");
                 } catch (LockLostException lost) {
@@ -282,7 +283,9 @@ public final class Fence {
         }
     }
 
-    /** Whether PostgreSQL has refused a statement because an earlier one failed. A framework can wrap that error. */
+    /**
+     * Whether PostgreSQL rejected a statement because an earlier one failed. A framework may have wrapped that error.
+     */
     private static boolean showsAbortedTransaction(Throwable error) {
         Throwable cause = error;
         for (int depth = 0; cause != null && depth < CAUSES_MAX; depth++) {
@@ -315,7 +318,7 @@ public final class Fence {
                         case SQLITE -> FenceSql.SQLITE_CREATE;
                     });
         } catch (SQLException e) {
-            // Without the privilege, MySQL refuses the statement even if the table exists.
+            // Without the privilege, MySQL rejects the statement even if the table exists.
             if (e.getErrorCode() != TABLE_ACCESS_DENIED || "0".equals(db.value(FenceSql.MYSQL_FIND))) {
                 throw e;
             }
@@ -338,7 +341,7 @@ public final class Fence {
             throw new IllegalArgumentException(
                     "the schema name must not contain quotes, backslashes or $, but is '" + schema + "'");
         }
-        // IF NOT EXISTS alone needs the privilege CREATE, and fails in a race of two workers.
+        // A plain IF NOT EXISTS requires the CREATE privilege, and fails if two workers race.
         String create = "DO $$ BEGIN IF to_regclass('{schema}.plumeria_fences') IS NOT NULL THEN RETURN; END IF; "
                 + FenceSql.POSTGRESQL_CREATE_IN_SCHEMA
                 + "; EXCEPTION WHEN unique_violation OR duplicate_table OR duplicate_object THEN NULL; END $$";
@@ -375,7 +378,8 @@ public final class Fence {
             String id = db.value(FenceSql.POSTGRESQL_CHECK);
             return id != null && OPEN_TAGS.contains(id);
         }
-        // The other databases could only test the fence's savepoint by releasing it, along with all later ones.
+        // In the other databases, the only way to test for the fence's savepoint is to release it, and all later ones
+        // too.
         return FenceAttempts.isInTransaction() || FenceGate.isProxy(connection);
     }
 

@@ -6,21 +6,21 @@ import java.util.Set;
 import org.jspecify.annotations.Nullable;
 
 /**
- * Keeps the wait for a suspended hold out of fenced transactions (C14). An open transaction locks the row of the
- * fence, so it would block the next holder.
+ * Ensures that a thread never waits for a suspended hold inside a fenced transaction (C14). An open transaction locks
+ * the fence's row, so it would block the next holder.
  */
 final class FenceAttempts {
-    /** Number of fenced transactions that the thread is in. */
+    /** How many fenced transactions the thread is currently inside. */
     private static final ThreadLocal<Integer> DEPTH = ThreadLocal.withInitial(() -> 0);
-    /** Whether the thread's current attempt has met a conflict before the program's work. */
+    /** Whether the thread's current attempt hit a conflict before the application's work started. */
     private static final ThreadLocal<Boolean> HAS_CONFLICT = ThreadLocal.withInitial(() -> false);
 
-    /** Most attempts of a transaction in which the fence's own statements meet a conflict. */
+    /** Maximum number of attempts when the fence's own statements keep hitting conflicts. */
     private static final int ATTEMPTS_MAX = 100;
-    /** Serialization failures and deadlocks, as SQLSTATEs and as numbers of MySQL. */
+    /** Serialization failures and deadlocks, as SQLSTATEs and MySQL error codes. */
     private static final Set<String> CONFLICTS = Set.of("40001", "40P01", "1020", "1213");
 
-    /** Connector/J gives this error of MySQL the SQLSTATE of a conflict. */
+    /** Connector/J reports this MySQL error with the same SQLSTATE as a conflict. */
     private static final int LOCK_WAIT_TIMEOUT = 1205;
 
     private static final Set<String> NO_TABLE = Set.of("42P01", "1146");
@@ -32,7 +32,7 @@ final class FenceAttempts {
 
     private FenceAttempts() {}
 
-    /** Confirms the hold before each attempt. The program's work runs at most once. */
+    /** Confirms the hold before each attempt. The application's work runs at most once. */
     static <T extends @Nullable Object, A extends Exception, B extends Exception> T repeat(
             Hold hold, Attempt<T, A, B> attempt) throws A, B {
         int conflicts = 0;
@@ -46,12 +46,12 @@ final class FenceAttempts {
                     throw e;
                 }
             } catch (Exception e) {
-                // A transaction manager can have translated the driver's exception.
+                // A transaction manager may have translated the driver's exception.
                 if (!HAS_CONFLICT.get() || ++conflicts >= ATTEMPTS_MAX) {
                     throw e;
                 }
             } finally {
-                // The caller can be a callback of another fenced transaction, whose work must not be repeated.
+                // The caller may be a callback of another fenced transaction, whose work must not be retried.
                 HAS_CONFLICT.remove();
             }
         }
@@ -62,7 +62,7 @@ final class FenceAttempts {
         try {
             return new FenceRows(hold).present(db);
         } catch (UnavailableException e) {
-            // The work of an enclosing transaction has begun, and must not be repeated.
+            // An enclosing transaction has already started its work, which must not be retried.
             e.isBeforeWork = !isInTransaction();
             throw e;
         } catch (SQLException e) {

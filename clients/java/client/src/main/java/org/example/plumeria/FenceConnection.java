@@ -9,9 +9,9 @@ import java.sql.Statement;
 import java.util.OptionalLong;
 import org.jspecify.annotations.Nullable;
 
-/** A JDBC connection, with the handling of transactions that differs between the databases. */
+/** Wraps a JDBC connection to hide the differences in how databases handle transactions. */
 final class FenceConnection {
-    /** SQLSTATE of a statement that is not allowed in an open transaction. */
+    /** SQLSTATE for a statement that is not allowed inside a transaction. */
     private static final String ACTIVE_TRANSACTION = "25001";
 
     enum Dialect {
@@ -26,7 +26,7 @@ final class FenceConnection {
 
     final Dialect dialect;
     private final Connection connection;
-    /** A random text that differs after a replay of the transaction. Null unless the driver can replay it. */
+    /** A random string that changes if the transaction is replayed. Null unless the driver can replay transactions. */
     private @Nullable String replayMark;
 
     FenceConnection(Connection connection) throws SQLException {
@@ -42,7 +42,7 @@ final class FenceConnection {
         };
     }
 
-    /** JDBC has no such query. So this tries what an open transaction refuses and survives. */
+    /** JDBC cannot report this directly, so try an operation that an open transaction rejects without aborting. */
     boolean hasTransaction() throws SQLException {
         try {
             switch (dialect) {
@@ -77,7 +77,10 @@ final class FenceConnection {
         }
     }
 
-    /** MariaDB's driver can repeat all statements on a new connection. It ignores their results, so the fence passes. */
+    /**
+     * MariaDB's driver can replay all statements on a new connection. It ignores their results, so the fence check
+     * would pass.
+     */
     void checkNotReplayed() throws SQLException {
         if (replayMark != null && !replayMark.equals(value("SELECT @plumeria_replay"))) {
             throw new SQLRecoverableException(
@@ -86,7 +89,7 @@ final class FenceConnection {
         }
     }
 
-    /** Whether the marked transaction is still open. In PostgreSQL, its id is the tag. */
+    /** Whether the tagged transaction is still open. In PostgreSQL, the tag is the transaction id. */
     boolean hasTag(String id) throws SQLException {
         if (dialect == Dialect.POSTGRESQL) {
             return id.equals(value(FenceSql.POSTGRESQL_CHECK));
@@ -95,17 +98,17 @@ final class FenceConnection {
             execute(FenceSql.RELEASE_SAVEPOINT);
             return true;
         } catch (SQLException e) {
-            // Both databases name a savepoint that is missing.
+            // Both databases include the missing savepoint's name in the error.
             if (!e.toString().contains("plumeria_fenced")) {
                 throw e;
             }
-            // SQLite's driver needs a transaction for the rollback that follows, and a savepoint begins one.
+            // SQLite's driver needs a transaction for the rollback that follows, and setting a savepoint starts one.
             setTag();
             return false;
         }
     }
 
-    /** Like {@link #hasTag}, but returns the activity of the transaction, or nothing if it has ended. */
+    /** Like {@link #hasTag}, but returns the transaction's activity count, or empty if the transaction has ended. */
     OptionalLong examine(String id) throws SQLException {
         if (dialect != Dialect.POSTGRESQL) {
             return hasTag(id) ? OptionalLong.of(mysqlActivity()) : OptionalLong.empty();
@@ -124,7 +127,10 @@ final class FenceConnection {
         }
     }
 
-    /** Runs statements. If they begin a transaction, it also ends it. An open one stays with the program. */
+    /**
+     * Runs the statements, and ends any transaction that they start. A transaction that was already open is left to the
+     * application.
+     */
     void runAlone(Statements statements) throws SQLException {
         boolean beginsTransaction = !connection.getAutoCommit() && !hasTransaction();
         try {
@@ -140,7 +146,10 @@ final class FenceConnection {
         }
     }
 
-    /** Rolls back and restores the mode. Closes the connection if that fails, because it could commit later. */
+    /**
+     * Rolls back and restores the auto-commit mode. If that fails, closes the connection so that it cannot commit
+     * later.
+     */
     void rollBack(boolean autoCommit, Throwable cause) {
         try {
             connection.rollback();

@@ -20,8 +20,8 @@ import java.util.stream.Stream;
 import org.jspecify.annotations.Nullable;
 
 /**
- * Gives a fenced block a connection that refuses statements after the end of the block or its transaction. Such a
- * statement would commit without a fence, or join the transaction of the connection's next user.
+ * Gives the code in a fenced transaction a connection that rejects statements once that code or the transaction has
+ * finished. A late statement would commit without a fence, or join the transaction of the connection's next user.
  */
 final class FenceGate {
     private static final String LATE =
@@ -30,9 +30,12 @@ final class FenceGate {
             "the callback tried to commit the fenced transaction itself, so nothing was committed; remove the commit or setAutoCommit(true) from the callback, including jOOQ's transaction() and Hibernate's commit()";
     private static final String CLOSED =
             "the connection must stay open until the fenced transaction commits; remove close() or try-with-resources from the callback";
-    /** Time between the cancellations of a failed block's statements. Short statements end before the first one. */
+    /**
+     * Interval between attempts to cancel the statements of failed work. Short statements finish before the first
+     * attempt.
+     */
     private static final long CANCEL_INTERVAL_MS = 100;
-    /** These methods run no statement. */
+    /** These methods do not run a statement. */
     private static final Set<String> HARMLESS = Set.of("close", "isClosed", "cancel", "abort", "toString", "hashCode");
 
     /** A proxy keeps the driver's own interfaces, such as PGConnection. */
@@ -48,15 +51,15 @@ final class FenceGate {
         }
     };
 
-    /** Distinguishes the proxies of a gate from all others. */
+    /** Distinguishes a gate's proxies from all others. */
     private interface Handler extends InvocationHandler {}
 
     private final Connection connection;
     private final String name;
-    /** The target of each call that is under way. It is boxed, because a pool's proxy may not equal itself. */
+    /** The target of each call in progress. It is boxed, because a pool's proxy may not equal itself. */
     private final Queue<AtomicReference<Object>> calls = new ConcurrentLinkedQueue<>();
 
-    /** Message of the error for each further call. Null while the gate admits calls. */
+    /** The error message for all further calls. Null while the gate is open. */
     private volatile @Nullable String refusal;
 
     FenceGate(Connection target, String name) throws SQLException {
@@ -64,12 +67,12 @@ final class FenceGate {
         connection = (Connection) wrap(target, null);
     }
 
-    /** Whether a gate has given this connection to a fenced block. */
+    /** Whether a gate handed out this connection for a fenced transaction. */
     static boolean isProxy(Connection connection) {
         return Proxy.isProxyClass(connection.getClass()) && Proxy.getInvocationHandler(connection) instanceof Handler;
     }
 
-    /** Runs the block. An attempt to commit fails it, even if a framework wraps or swallows the error. */
+    /** Runs the work, which fails if it tries to commit, even if a framework wraps or swallows the error. */
     <T extends @Nullable Object, E extends Exception> T run(Fence.Work<T, E> work) throws SQLException, E {
         T result;
         try {
@@ -82,7 +85,7 @@ final class FenceGate {
         return result;
     }
 
-    /** Waits for the calls that are under way, so that they come before the commit or rollback. */
+    /** Waits for the calls in progress, so that they finish before the commit or rollback. */
     private void close(@Nullable Throwable failure) {
         boolean hasTriedCommit = COMMIT.equals(refusal);
         refusal = LATE;
@@ -108,11 +111,11 @@ final class FenceGate {
                 statement.cancel();
             }
         } catch (SQLException _) {
-            // The statement has ended, or the next round cancels it again.
+            // Either the statement has finished, or the next round will cancel it again.
         }
     }
 
-    /** Wraps an object that can write. {@code origin} is the proxy that has returned it, or null for the connection. */
+    /** Wraps an object that can write. {@code origin} is the proxy that returned it, or null for the connection. */
     @SuppressWarnings("ReferenceEquality") // A proxy equals only itself.
     private Object wrap(Object target, @Nullable Object origin) throws SQLException {
         if (target instanceof ResultSet rows && rows.getConcurrency() != ResultSet.CONCUR_UPDATABLE) {
@@ -135,8 +138,8 @@ final class FenceGate {
                 throw e.getTargetException();
             }
 
-            // The driver's own connection or statement would bypass the gate, so the caller gets a proxy.
-            // The result of unwrap has the type Object, and stays as it is.
+            // The driver's own connection or statement would bypass the gate, so the caller gets a proxy. The result of
+            // unwrap is declared as Object, so it is returned unchanged.
             Class<?> returned = method.getReturnType();
             if (returned == Connection.class) {
                 return connection;
@@ -164,20 +167,24 @@ final class FenceGate {
         return method.getName().equals("setAutoCommit") && arguments[0].equals(true);
     }
 
-    /** Calls the method, and makes the end of the block wait for it. Refuses a commit, and a call after the end. */
+    /**
+     * Calls the method, and keeps the fenced transaction from ending until it returns. Rejects commits, and calls made
+     * after the work has finished.
+     */
     private @Nullable Object admit(Object target, Method method, Object @Nullable [] arguments)
             throws ReflectiveOperationException {
         checkOpen();
         AtomicReference<Object> call = new AtomicReference<>(target);
         calls.add(call);
         try {
-            // The block can have ended without seeing this call.
+            // The work may have finished without seeing this call.
             checkOpen();
             if (commits(method, arguments)) {
                 refusal = COMMIT;
                 throw new FenceException(name, COMMIT);
             } else if (arguments == null && method.getName().equals("rollback")) {
-                // An error here would hide the exception that the program is handling. The block fails at its end.
+                // Throwing here would hide the exception that the application is handling, so the work fails when it
+                // finishes instead.
                 refusal = Fence.ENDED;
             }
             return method.invoke(target, arguments);

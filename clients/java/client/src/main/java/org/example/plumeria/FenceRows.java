@@ -11,19 +11,19 @@ import java.util.Collections;
 import java.util.Comparator;
 import java.util.List;
 
-/** Presents the tokens of holders to their rows of the table {@code plumeria_fences}. */
+/** Presents holders' tokens to their rows in the {@code plumeria_fences} table. */
 final class FenceRows {
-    /** Slot in the row of a lock. A semaphore of the same name has the slots from 0. */
+    /** The slot value for a lock's row. A semaphore with the same name uses slots from 0 up. */
     private static final int NO_SLOT = -1;
 
-    /** Most rows in one statement. It fits the largest lock set, and limits the statements that a driver prepares. */
+    /** Maximum rows per statement. This fits the largest lock set, and limits how many statements a driver prepares. */
     private static final int BATCH_MAX = 64;
     /** The parameters of one row in {@link FenceSql#POSTGRESQL_RAISE}. */
     private static final String ONE_ROW = "(?, ?, ?, ?)";
     /** PostgreSQL's SQLSTATE for a statement that would change one row twice. */
     private static final String CARDINALITY_VIOLATION = "21000";
 
-    // Positions of the tokens in the result of each statement that reads a row.
+    // Positions of the token columns in the result of every statement that reads a row.
     private static final int SEEN_COLUMN = 2;
     private static final int WRITTEN_COLUMN = 3;
 
@@ -56,7 +56,7 @@ final class FenceRows {
         presentations.sort(Comparator.comparing(Presentation::name, Names.ORDER).thenComparingInt(Presentation::slot));
     }
 
-    /** Locks and raises the rows. Returns the id of the transaction in PostgreSQL, and otherwise an empty text. */
+    /** Locks the rows and raises their tokens. Returns the transaction id in PostgreSQL, or else an empty string. */
     String present(FenceConnection db) throws SQLException {
         String tag = "";
         switch (db.dialect) {
@@ -79,7 +79,7 @@ final class FenceRows {
                 }
             }
         }
-        // A later holder can have passed the fence in a transaction that rolled back.
+        // A later holder may have passed the fence in a transaction that rolled back.
         presentations.forEach(presentation -> check(presentation.hold()));
         return tag;
     }
@@ -126,7 +126,7 @@ final class FenceRows {
         }
     }
 
-    /** The next row must have the presentation's name, or two locks share a fence. */
+    /** The next row must match the presentation's name, or else two locks are sharing a fence. */
     private static void judgeNext(Presentation presentation, ResultSet rows) throws SQLException {
         if (!rows.next() || !rows.getString("name").equals(presentation.name())) {
             throw new FenceException(presentation.name(), WRONG_TABLE);
@@ -135,8 +135,9 @@ final class FenceRows {
     }
 
     /**
-     * MySQL writes to the newest row, but can read from a snapshot. Each fenced transaction increments {@code uses}.
-     * So the snapshot contains all earlier fenced transactions exactly if it shows the {@code uses} of the newest row.
+     * MySQL writes to the newest version of a row, but may read from a snapshot. Every fenced transaction increments
+     * {@code uses}, so the snapshot includes all earlier fenced transactions if and only if its {@code uses} matches
+     * the newest version's.
      */
     private static void raiseInMysql(FenceConnection db, Presentation presentation) throws SQLException {
         byte[] name = presentation.name().getBytes(UTF_8);
@@ -163,7 +164,7 @@ final class FenceRows {
     }
 
     private static List<Presentation> presentations(Hold hold) {
-        // The token comes first, so that a valid hold has read it before the release.
+        // Read the token first, so that if the hold is still valid, the token was read before the release.
         long token = hold.token();
         return hold.state.clerk.get(() -> {
             check(hold);
@@ -182,7 +183,7 @@ final class FenceRows {
         });
     }
 
-    /** Confirms the hold without a wait, because the transaction is open. */
+    /** Confirms the hold without waiting, because the transaction is open. */
     private static void check(Hold hold) {
         HoldState state = hold.state;
         boolean isValid = state.isValid();
@@ -194,7 +195,7 @@ final class FenceRows {
         }
     }
 
-    /** A writer needs a token of at least {@code seen}, and a reader one of at least {@code written}. */
+    /** A writer's token must be at least {@code seen}, and a reader's at least {@code written}. */
     private static void judge(Presentation presentation, ResultSet row) throws SQLException {
         long greatest = row.getLong(presentation.isReader() ? WRITTEN_COLUMN : SEEN_COLUMN);
         Guard fake = presentation.hold() instanceof Guard guard && guard.isFake() ? guard : null;
@@ -202,7 +203,7 @@ final class FenceRows {
             return;
         }
 
-        // A lock that is valid after the refusal was valid at the refusal.
+        // If the lock is valid after the rejection, it was also valid when it was rejected.
         HoldState state = presentation.hold().state;
         if (!state.isValid()) {
             String detail = "; the fence has token " + greatest + " for '" + presentation.name()
@@ -211,7 +212,7 @@ final class FenceRows {
             throw LockLostException.inOutage(state.name, "another client acquired the lock during an outage" + detail);
         }
 
-        // The lock is valid, so an ordinary loss does not explain the greater token.
+        // The lock is valid, so an ordinary loss cannot explain the higher token.
         if (fake != null) {
             throw new FenceException(
                     presentation.name(),

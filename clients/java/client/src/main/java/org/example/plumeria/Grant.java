@@ -3,7 +3,7 @@ package org.example.plumeria;
 import java.util.List;
 import org.jspecify.annotations.Nullable;
 
-/** One period in which the session holds a lock. It serves only users of its own mode. */
+/** One period during which the session holds a lock. It only serves acquisitions in the same mode. */
 final class Grant {
     /** After a revoke, a grant serves at most this many local waiters, within this time (L14). */
     private static final int YIELD_STARTS_MAX = 16;
@@ -12,35 +12,35 @@ final class Grant {
 
     final long token;
     final Mode mode;
-    /** Number of the request that asked for it. */
+    /** Number of the request that asked for this grant. */
     final long acquire;
 
     final List<Grant> alone = List.of(this);
-    /** The acquisition that began last. */
+    /** The most recently started acquisition. */
     @Nullable
     HoldState lastUser;
 
-    /** The caching of its last user. Null if it has had none, and so needs no hook. */
+    /** The caching policy of the last acquisition. Null if the grant was never used, in which case it needs no hook. */
     @Nullable
     Caching usedWith;
-    /** The caching under which it is in the cache, or null. */
+    /** The policy under which the grant is cached, or null if it is not cached. */
     @Nullable
     Caching cachedAs;
-    /** It is cached as a hot lock, and has not been used since. */
+    /** Whether the grant was cached as a hot lock and has not been used since. */
     boolean isOnTrial;
-    /** The program has read its token (C3). */
+    /** Whether the application has read the token (C3). */
     boolean isTokenRead;
-    /** It goes back when its current users have stopped. Other shared users can still join them. */
+    /** Whether the grant is given back once its current users finish. Other shared users can still join them. */
     boolean isLastAcquisition;
-    /** It serves no further user. */
+    /** Whether the grant is closed to new acquisitions. */
     boolean isSpent;
-    /** Another session waits for the lock. */
+    /** Whether another session is waiting for the lock. */
     boolean isWanted;
-    /** Monotonic time at which the primary last said so. */
+    /** Monotonic time at which the primary last reported a waiting session. */
     long wantedAt;
-    /** Time for which its last waiter has waited. */
+    /** How long the grant's last waiter had to wait. */
     long waited;
-    /** Number of failed calls of the hook in a row. */
+    /** Number of consecutive hook failures. */
     int failures;
 
     private long lastArrival;
@@ -63,12 +63,15 @@ final class Grant {
         }
     }
 
-    /** Whether this local waiter comes before other sessions. The first user always does, so each grant is useful. */
+    /** Whether this local waiter goes ahead of other sessions. The first user always does, so no grant is wasted. */
     boolean hasTurn(long arrival, long now) {
         return !isWanted || usedWith == null || (arrival <= lastArrival && startsLeft > 0 && now < startsUntil);
     }
 
-    /** A suspended user is valid again. Others can join it, but a grant that had a lost user is not cached. */
+    /**
+     * Called when a suspended user becomes valid again. Others can join it, but a grant that had a lost user is never
+     * cached.
+     */
     void onResumed() {
         if (mode == Mode.SHARED && isSpent) {
             isSpent = false;

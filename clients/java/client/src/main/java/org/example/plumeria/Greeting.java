@@ -7,7 +7,7 @@ import org.example.plumeria.wire.Connection;
 import org.example.plumeria.wire.Refusal;
 import org.jspecify.annotations.Nullable;
 
-/** The calls with which a search finds the primary: they attach the client's session, or open one. */
+/** The calls that a search uses to find the primary. They attach the client's session, or open a new one. */
 final class Greeting {
     sealed interface Answer {}
 
@@ -40,7 +40,7 @@ final class Greeting {
         return session;
     }
 
-    /** Asks the member for the primary if its refusal hides that. Call it outside a step. */
+    /** Asks the member who the primary is, if its rejection does not say. Call it outside a step. */
     static Rejected rejection(Connection connection, Refusal refusal) throws IOException {
         if (!Lead.isHiddenBy(refusal)) {
             return new Rejected(refusal, Lead.of(connection, refusal));

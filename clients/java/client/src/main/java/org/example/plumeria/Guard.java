@@ -14,13 +14,13 @@ public final class Guard extends Hold implements AutoCloseable {
     private static final long UNREAD = -1;
 
     private final Caching caching;
-    /** The result of the first read of the token. */
+    /** The token as it was first read. */
     private volatile long readToken = UNREAD;
-    /** Whether a job, a task or a reentrant view owns the guard, and needs the lock until its own end. */
+    /** Whether the guard is owned by a job, task or reentrant view, which needs the lock until it finishes. */
     boolean isManaged;
 
     boolean isClaimed;
-    /** Whether this is a fake guard that no fence refuses. */
+    /** Whether this is a fake guard that every fence accepts. */
     boolean hasAnyToken;
 
     Guard(Clerk clerk, List<LocalLock> locks, Caching caching) {
@@ -117,12 +117,12 @@ public final class Guard extends Hold implements AutoCloseable {
         return new Transfer(this, within).run();
     }
 
-    /** Whether {@link TestHooks} has made this guard. */
+    /** Whether this guard was created by {@link TestHooks}. */
     boolean isFake() {
         return state.clerk.settings.endpoints().isEmpty();
     }
 
-    /** Numbers a value or mark. */
+    /** Assigns a sequence number to a value or mark. */
     Call.Write nextWrite() {
         return state.clerk.get(() -> {
             state.checkNotLost("");
@@ -132,7 +132,7 @@ public final class Guard extends Hold implements AutoCloseable {
         });
     }
 
-    /** Makes a call about the grant. It waits until the guard is lost. */
+    /** Makes a call concerning the grant, and keeps waiting for the answer unless the guard is lost. */
     <T> T ask(Call<T> call) throws InterruptedException {
         Promise<T> answer = state.clerk.get(() -> {
             state.checkNotLost("");
@@ -149,7 +149,7 @@ public final class Guard extends Hold implements AutoCloseable {
         }
     }
 
-    /** Waits for the end of a {@link #query}. Inside a fenced transaction, a suspension ends the wait with an error. */
+    /** Waits for a {@link #query} to finish. Inside a fenced transaction, the wait fails if the guard is suspended. */
     void await(Promise<?> answer) throws InterruptedException {
         boolean isLimited = state.outage != null && FenceAttempts.isInTransaction();
         while (!answer.await(isLimited ? state.clerk.get(state.clerk::leaseLeft) : Long.MAX_VALUE)) {
@@ -166,10 +166,10 @@ public final class Guard extends Hold implements AutoCloseable {
         return answer;
     }
 
-    /** Throws if the write has met a loss or a limit. */
+    /** Throws if the write failed because the lock was lost or a limit was reached. */
     Written checked(Written written) {
         if (!written.isHeld()) {
-            // Unless the guard has ended meanwhile, the notice of a forced release is on its way.
+            // Unless the guard has ended in the meantime, a forced release notice is on its way.
             state.clerk.step(() -> {
                 if (state.loss == null) {
                     state.locks.get(0).onForced(state.token);

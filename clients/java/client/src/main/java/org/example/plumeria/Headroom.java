@@ -1,19 +1,19 @@
 package org.example.plumeria;
 
 /**
- * Lets a nearly full stack overflow before a change of the client's state, instead of in the middle of one. After an
- * error in the middle, the client cannot trust its state, so it closes, releases nothing and lets the lease expire.
- * Even a cached lock needs the check, because the stack could overflow during its release.
+ * Makes a nearly full stack overflow before the client's state is changed, rather than partway through a change. After
+ * an error partway through, the client cannot trust its state, so it closes without releasing anything and lets the
+ * lease expire. Even a cached lock needs this check, because the stack could overflow during its release.
  */
 final class Headroom {
-    /** About 20 to 50 KiB. That is enough for a call, and for the release that later follows at the same depth. */
+    /** About 20 to 50 KiB, which is enough for a call and for the later release at the same stack depth. */
     static final int CALL_FRAMES = 256;
     /** Enough to wake a thread. */
     static final int WAKE_FRAMES = 24;
 
     private Headroom() {}
 
-    /** Throws a {@link StackOverflowError} unless the stack has room for this number of frames. */
+    /** Throws a {@link StackOverflowError} unless the stack has room for this many frames. */
     static void require(int frames) {
         if (!Threads.isVital()) {
             descend(frames, 1, 2, 3, 4, 5, 6, 7);

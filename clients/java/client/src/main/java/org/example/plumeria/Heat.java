@@ -3,28 +3,28 @@ package org.example.plumeria;
 import java.util.HashSet;
 import java.util.Set;
 
-/** Decides whether a client reuses its locks often enough to cache them (C1). spec/hot-locks.txt has the rule. */
+/** Decides whether a client reuses its locks often enough to cache them (C1). See spec/hot-locks.txt for the rule. */
 final class Heat {
-    /** Repeats within a second that make the client hot. */
+    /** Number of repeats within one second that makes the client hot. */
     private static final int HOT_REPEATS = 100;
-    /** Most names that the client stores in one second. */
+    /** Maximum number of names that the client remembers per second. */
     private static final int NAMES_MAX = 16_384;
 
-    /** Number of the current second of the monotonic clock. */
+    /** The current second on the monotonic clock. */
     private long second;
-    /** Names that were used in that second, and in the one before it. */
+    /** The names used in the current second and in the previous one. */
     private Set<String> current = new HashSet<>();
 
     private Set<String> previous = Set.of();
     /** Number of repeats in the current series. */
     private int repeats;
-    /** Time for which they have waited for their grants, without the first one, in ns. */
+    /** Total time that those repeats waited for their grants, excluding the first, in ns. */
     private long repeatsWaited;
     // Monotonic times.
     private long seriesBegan;
     private long hotUntil;
 
-    /** Counts an acquisition that has waited for a new grant, and returns whether the lock is hot. */
+    /** Records an acquisition that had to wait for a new grant, and returns whether the lock is hot. */
     boolean onAcquisition(String name, long now, long waited) {
         if (!remember(name, now / Clerk.SECOND)) {
             return false;
@@ -42,7 +42,7 @@ final class Heat {
         return now < hotUntil;
     }
 
-    /** Stores a name, and returns whether it was stored before. */
+    /** Remembers a name, and returns whether it was already known. */
     private boolean remember(String name, long nowS) {
         if (nowS != second) {
             previous = nowS == second + 1 ? current : Set.of();

@@ -133,7 +133,7 @@ public sealed class Hold permits Guard, Permit {
                 state.clerk.mistakes.onReleased(state);
             }
         } finally {
-            // Otherwise a guard in a try statement could count as dropped.
+            // Otherwise, a guard in a try statement could be mistaken for a dropped one.
             Reference.reachabilityFence(this);
         }
     }

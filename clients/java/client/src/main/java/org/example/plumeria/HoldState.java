@@ -7,15 +7,15 @@ import java.util.List;
 import org.jspecify.annotations.Nullable;
 
 /**
- * The client's state of one acquisition. The program has the {@link Hold}. They are two objects, so that the garbage
- * collector can find a hold that the program has dropped.
+ * The client's internal state for one acquisition. It is separate from the {@link Hold} that the application gets, so
+ * that the garbage collector can detect a hold that the application has dropped.
  *
  * <p>Times are in ns. A step is code that runs under the clerk's mutex. A hold is in one of three states:
  *
  * <ul>
- *   <li>Valid: the program may rely on it.
- *   <li>Suspended: its lease has ended, but a renewal within its outage grace makes it valid again (C14).
- *   <li>Lost: it is invalid for good. It can still count as a user, which keeps its grants from going back.
+ *   <li>Valid: the application may rely on it.
+ *   <li>Suspended: its lease has run out, but a renewal within its grace period makes it valid again (C14).
+ *   <li>Lost: it is permanently invalid. It may still count as a user, which keeps its grants from being given back.
  * </ul>
  */
 final class HoldState {
@@ -31,58 +31,63 @@ final class HoldState {
     /** Null unless this is a permit. */
     final @Nullable PermitWaiter permit;
 
-    /** Null without the option {@code outageGrace}. */
+    /** Null unless the {@code outageGrace} option is set. */
     @Nullable
     OutageGrace outage;
-    /** Null unless a listener gets this acquisition. */
+    /** Null unless this acquisition is reported to a listener. */
     @Nullable
     Usage usage;
-    /** Whether the work has ended under a valid hold. The release then reports only a forced release. */
+    /**
+     * Whether the work finished while the hold was valid. If so, the only loss that the release reports is a forced
+     * release.
+     */
     volatile boolean isFinished;
-    /** Whether only the library has the hold, because the application has not received it yet or is done with it. */
+    /**
+     * Whether only the library is using the hold, because the application has not received it yet or is done with it.
+     */
     volatile boolean isUnused;
-    /** Whether the application may never get the hold, because its job or task is not yet known to be due. */
+    /** Whether the application might never receive the hold, because its job or task is not yet known to be due. */
     boolean isTentative;
     /** Whether the cluster has confirmed this as a run of a job or task. */
     boolean isRun;
 
     /** Why the hold is lost, or null. */
     volatile @Nullable Loss loss;
-    /** Monotonic time until which the user may rely on the grant, even if the hold is invalid (L28). */
+    /** Monotonic time until which the user may rely on the grant, even if the hold becomes invalid (L28). */
     long guaranteed;
-    /** Whether the hold counts as a user. Then it is in the clerk's list. */
+    /** Whether the hold counts as a user, in which case it is in the clerk's list. */
     boolean counts;
 
-    /** The warnings that the program has turned off for this acquisition, as {@link Warning#bits}. */
+    /** The warnings that the application has disabled for this acquisition, as {@link Warning#bits}. */
     int allowed;
 
     Purpose purpose = Purpose.MANUAL;
-    /** The thread that runs the critical section, if that is known. */
+    /** The thread running the critical section, if known. */
     @Nullable
     Thread runner;
 
-    /** With {@link #next}, the neighbours in the clerk's list of holds. */
+    /** This and {@link #next} link the hold into the clerk's list of holds. */
     @Nullable
     HoldState previous;
 
     @Nullable
     HoldState next;
-    /** Monotonic time at which the maximum hold ends. */
+    /** Monotonic time at which the maximum hold time expires. */
     private volatile long deadline = Long.MAX_VALUE;
-    /** The maximum hold that the application has asked for, for error messages. */
+    /** The maximum hold time that the application requested, for use in error messages. */
     private volatile Duration maxHold = Duration.ZERO;
-    /** Time that the user gets to stop after its maximum hold. */
+    /** How long the user has to stop once the maximum hold time has expired. */
     private long timeToStop;
 
     private boolean isReleased;
-    /** Fires at the end of the maximum hold, or after a loss at the end of the guaranteed time. */
+    /** Fires when the maximum hold time expires or, after a loss, when the guaranteed time is up. */
     private @Nullable Timer timer;
-    /** The result of {@link #ended}. Null until its first call. */
+    /** The result of {@link #ended}, created on the first call. */
     private @Nullable Promise<Loss> end;
 
     /**
-     * A manual hold until its first check. A weak reference from the start would slow down each acquisition of a cached
-     * lock.
+     * A strong reference to a manual hold, kept until its first check. Using a weak reference from the start would slow
+     * down every acquisition of a cached lock.
      */
     private @Nullable Hold unwatched;
 
@@ -103,7 +108,7 @@ final class HoldState {
         this.permit = permit;
     }
 
-    /** Begins the acquisition by the program. */
+    /** Starts the application's acquisition. */
     void begin(Hold hold, Purpose kind, @Nullable Thread sectionRunner) {
         purpose = kind;
         runner = sectionRunner;
@@ -112,8 +117,8 @@ final class HoldState {
     }
 
     /**
-     * Warns once if the garbage collector has freed a manual hold that no timer will end. The client checks this
-     * periodically. It releases nothing, because the program may still rely on the lock.
+     * Warns once if a manual hold was garbage-collected and no timer will end it. The client checks this periodically,
+     * but releases nothing, because the application may still be relying on the lock.
      */
     void warnIfDropped() {
         if (unwatched != null) {
@@ -130,12 +135,12 @@ final class HoldState {
         }
     }
 
-    /** Gives the hold of a job or task to the application. */
+    /** Hands the hold for a job or task over to the application. */
     void onRunConfirmed() {
         clerk.step(() -> {
             isUnused = false;
             clerk.tries.onGivenOut(this);
-            // The waiters that have a timeout learn only now that the lock is in use.
+            // Only now do waiters with a timeout learn that the lock is in use.
             locks.forEach(clerk::touch);
         });
     }
@@ -152,7 +157,7 @@ final class HoldState {
         return grants.get(locks.indexOf(lock)).mode;
     }
 
-    /** Returns the time for which the user may rely on the grant, and keeps the grant that long (L28). */
+    /** Returns how long the user may rely on the grant, and keeps the grant for that long (L28). */
     long promise() {
         long left = updatedLoss() == null && !isSuspended() ? Math.min(clerk.leaseLeft(), deadline - clerk.now) : 0;
         if (left == 0 && outage != null) {
@@ -173,8 +178,8 @@ final class HoldState {
     }
 
     /**
-     * A valid hold needs no mutex. A step makes the holds of an ended lease invalid before it renews the lease, and
-     * sets a loss before it ends a suspension. So the order of the reads is: lease, suspension, loss.
+     * Checking a valid hold does not need the mutex. A step invalidates the holds of an expired lease before renewing
+     * it, and records a loss before ending a suspension, so the reads must be in this order: lease, suspension, loss.
      */
     boolean isValid() {
         long now = Clerk.mono();
@@ -184,7 +189,7 @@ final class HoldState {
         return loss == null;
     }
 
-    /** A program that sees a suspension may cut its work short, so this read is recorded. */
+    /** An application that sees a suspension may cut its work short, so this read is recorded. */
     boolean isValidForProgram() {
         boolean isValid = isValid();
         if (!isValid && outage != null) {
@@ -193,7 +198,7 @@ final class HoldState {
         return isValid;
     }
 
-    /** Whether a try of another client may fail at once because of this hold (L45). Call it in a step. */
+    /** Whether another client's try-acquire may fail immediately because of this hold (L45). Call it in a step. */
     boolean isInUse() {
         return !isUnused && loss == null && !isSuspended() && clerk.now < deadline;
     }
@@ -202,7 +207,7 @@ final class HoldState {
         return outage != null && outage.isSuspended();
     }
 
-    /** Throws if the hold is lost, with {@code detail} at the end of the message. A suspended hold passes. */
+    /** Throws if the hold is lost, appending {@code detail} to the message. A suspended hold passes the check. */
     void checkNotLost(String detail) {
         Loss lost = isValid() ? null : loss;
         if (lost != null) {
@@ -225,7 +230,7 @@ final class HoldState {
         return reason + clerk.keeper.route.lastRefusal().orElse("");
     }
 
-    /** The library's own confirmation. It throws unless the hold is valid, and first waits while it is suspended. */
+    /** Confirms the hold on the library's behalf: waits while it is suspended, then throws unless it is valid. */
     void confirm() throws InterruptedException {
         if (outage != null) {
             outage.confirm(false, Long.MAX_VALUE);
@@ -233,7 +238,9 @@ final class HoldState {
         checkNotLost("");
     }
 
-    /** Like {@link #confirm}, for a call that declares no {@link InterruptedException}. The interrupt stays set. */
+    /**
+     * Like {@link #confirm}, for calls that do not declare {@link InterruptedException}. The interrupt flag stays set.
+     */
     void confirmUnlessInterrupted() {
         try {
             confirm();
@@ -244,8 +251,7 @@ final class HoldState {
     }
 
     /**
-     * Records that the work of a critical section has succeeded. See {@link OutageGrace#finish} for the wait in an
-     * outage.
+     * Records that a critical section succeeded. See {@link OutageGrace#finish} for how it waits during an outage.
      */
     void finish() {
         if (outage != null) {
@@ -253,7 +259,10 @@ final class HoldState {
         }
     }
 
-    /** Suspends a hold with an outage grace, and loses any other. {@code since} is the time since the lease ended. */
+    /**
+     * Suspends the hold if it has a grace period, and otherwise marks it as lost. {@code since} is the time since the
+     * lease ran out.
+     */
     void onLeaseEnded(long since) {
         if (outage != null && loss == null) {
             outage.suspend(since);
@@ -262,7 +271,7 @@ final class HoldState {
         }
     }
 
-    /** Applies a failure of the client, and the end of the maximum hold or grace. Returns the loss, or null. */
+    /** Checks for a client failure or an expired maximum hold time or grace period. Returns the loss, or null. */
     @Nullable
     Loss updatedLoss() {
         if (clerk.failure != null) {
@@ -282,7 +291,7 @@ final class HoldState {
         return clerk.now - deadline >= timeToStop;
     }
 
-    /** Sets or replaces the maximum hold of a hold that is not lost. The hold stays valid for {@code validFor} ns. */
+    /** Sets or replaces the maximum hold time of a hold that is not lost. It stays valid for {@code validFor} ns. */
     void limit(Duration maxHold, long validFor, long toStop) {
         cancelTimer();
         this.maxHold = maxHold;
@@ -291,21 +300,21 @@ final class HoldState {
         timer = clerk.after(validFor, this::updatedLoss);
     }
 
-    /** Records the first loss, and wakes the calls that wait on this hold. The hold still counts as a user. */
+    /** Records the first loss, and wakes any calls waiting on this hold. The hold still counts as a user. */
     void invalidate(Loss because) {
         if (permit != null) {
             permit.setHeld(false);
         }
         if (loss == null) {
             loss = because;
-            // The program need not release a hold that ends by itself, so the listener gets the outcome here.
+            // The application need not release a hold that ends by itself, so notify the listener here.
             if (usage != null
                     && because != Loss.RELEASED
                     && !isFinished
                     && (because == Loss.CLOSED || deadline != Long.MAX_VALUE)) {
                 usage.end(Listener.Outcome.LOST);
             }
-            // The critical section still runs, so the client's other sections must wait for it (C11).
+            // The critical section is still running, so the client's other critical sections must wait for it (C11).
             if (purpose != Purpose.MANUAL
                     && permit == null
                     && (because == Loss.LEASE_ENDED || because == Loss.SESSION_LOST)) {
@@ -321,8 +330,8 @@ final class HoldState {
     }
 
     /**
-     * Makes the hold invalid. Its grants serve no further user, and go back after the release or at the end of the
-     * guarantee (L10, L28).
+     * Invalidates the hold. Its grants accept no new users, and are given back after the release or when the guaranteed
+     * time is up (L10, L28).
      */
     void lose(Loss because) {
         if (loss != null) {
@@ -331,7 +340,7 @@ final class HoldState {
         invalidate(because);
         locks.forEach(LocalLock::giveUp);
         if (permit != null && because == Loss.LEASE_ENDED) {
-            // It counts against the limit until the job has stopped (L34), or its maximum hold has passed.
+            // The permit counts against the limit until the job has stopped (L34) or its maximum hold time has expired.
             if (deadline == Long.MAX_VALUE) {
                 return;
             }
@@ -345,7 +354,7 @@ final class HoldState {
         }
     }
 
-    /** Stops counting the hold as a user, so that its locks or its permit can pass on. */
+    /** Stops counting the hold as a user, so that its locks or permit can pass to someone else. */
     void stopCounting() {
         cancelTimer();
         if (counts) {
@@ -363,7 +372,7 @@ final class HoldState {
         }
     }
 
-    /** Whether the release of this hold is still to be put into a batch of requests. */
+    /** Whether this hold's release has yet to be added to a batch of requests. */
     boolean isReleaseDue() {
         for (int i = 0; i < locks.size(); i++) {
             if (locks.get(i).isReleaseDue()) {
@@ -380,8 +389,8 @@ final class HoldState {
     }
 
     /**
-     * Ends the acquisition. The first call returns the loss that came before it, or null. With {@code waits}, it waits
-     * for a limited time until the release has left the process (C2).
+     * Ends the acquisition. The first call returns any earlier loss, or null. If {@code waits} is set, it waits a
+     * limited time for the release to leave the process (C2).
      */
     @Nullable
     Loss release(boolean waits) {
@@ -401,14 +410,14 @@ final class HoldState {
         return released.earlierLoss();
     }
 
-    /** Gives the listener the outcome of this acquisition, unless it has one. */
+    /** Reports this acquisition's outcome to the listener, unless one was already reported. */
     void report(Listener.Outcome outcome) {
         if (usage != null) {
             usage.end(outcome);
         }
     }
 
-    /** A run has its lock, but does not begin. The failure is null if the run is skipped. */
+    /** Reports a run that got its lock but did not start. The failure is null if the run was skipped. */
     void reportNoRun(@Nullable Throwable failure) {
         if (usage != null) {
             clerk.step(() ->

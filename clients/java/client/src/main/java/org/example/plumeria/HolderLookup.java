@@ -9,21 +9,26 @@ import org.example.plumeria.wire.Answers.PermitRow;
 import org.example.plumeria.wire.Call;
 
 /**
- * Adds the holder to the exception of a wait that has timed out. It runs under the clerk's mutex.
+ * Adds the current holder to the exception for a wait that timed out. Runs under the clerk's mutex.
  *
- * <p>The wait has left its queues by then (C7). The lookup is only a courtesy, so any failure leaves the exception
- * unchanged. It skips the caller's own session, which can still be listed with a grant that crossed the cancellation,
- * or with a lock that it merely caches.
+ * <p>By then, the waiter has left its queues (C7). The lookup is best effort, so any failure leaves the exception
+ * unchanged. It skips the caller's own session, which may still be listed because a grant raced with the cancellation,
+ * or because it merely caches the lock.
  */
 final class HolderLookup {
-    /** Shortest timeout that gets a lookup. Each costs an op, and a shorter one means polling or shedding load. */
+    /**
+     * Minimum timeout that triggers a lookup. Each lookup costs an op, and a shorter timeout suggests polling or load
+     * shedding.
+     */
     private static final long TIMEOUT_MIN = 50 * Clerk.MS;
-    /** Longest time by which a lookup delays the exception. A shorter timeout limits it, too. */
+    /** Maximum time that a lookup may delay the exception. It is also capped by the caller's timeout. */
     static final long TIME_MAX = 250 * Clerk.MS;
-    /** Most simultaneous lookups of a client. Each reads a whole queue, and thousands of waits can time out together. */
+    /**
+     * Maximum concurrent lookups per client. Each reads a whole queue, and thousands of waits can time out together.
+     */
     private static final int LOOKUPS_MAX = 16;
 
-    /** The exception to throw. It is complete within {@link #TIME_MAX}. */
+    /** The exception to throw. Completes within {@link #TIME_MAX}. */
     final Promise<InUseException> result = new Promise<>();
 
     private final Clerk clerk;
@@ -126,7 +131,7 @@ final class HolderLookup {
         String subject = others.size() == 1 ? "the holder" + ofLock + " is" : "the holders" + ofLock + " include";
         Party holder = Party.of(others.getFirst());
         String clause = "%s %s (host %s, pid %s)".formatted(subject, holder.client(), holder.host(), holder.pid());
-        // Another client has chosen these names, so they may contain line breaks.
+        // These names come from another client, so they may contain line breaks.
         timeout.setHolder(holder, clause.replaceAll("\\p{Cc}", "?"));
         result.complete(timeout);
     }

@@ -5,11 +5,11 @@ import java.util.List;
 import java.util.concurrent.Executor;
 import org.jspecify.annotations.Nullable;
 
-/** Runs the revoke hook. A used grant goes back only after its hook has succeeded (L17). */
+/** Runs the revoke hook. A grant that was used is only given back after its hook has succeeded (L17). */
 final class Hooks {
-    /** Enough to overlap the waits of hooks without overloading a store. */
+    /** Enough concurrency to overlap the hooks' waits without overloading a store. */
     private static final int AT_ONCE = 32;
-    /** The pause after a failed hook doubles with each failure in a row. */
+    /** The pause after a failed hook doubles with each consecutive failure. */
     private static final long PAUSE_MIN = 50 * Clerk.MS;
 
     private static final long PAUSE_MAX = 5 * Clerk.SECOND;
@@ -35,7 +35,7 @@ final class Hooks {
         this.hook = hook;
     }
 
-    /** A hook that waits for its own client can wait for itself. */
+    /** A hook that waits for its own client could end up waiting for itself. */
     void refuseInHook() {
         if (hook != null && Thread.currentThread() instanceof HookThread thread && thread.owner == this) {
             throw new IllegalStateException(
@@ -53,7 +53,7 @@ final class Hooks {
         return chosen != null;
     }
 
-    /** Whatever stops a hook, settling the lock starts it again if it is still due. */
+    /** However a hook ends, settling the lock restarts it if it is still needed. */
     private void run(RevokeHook chosen, LocalLock lock, Grant grant) {
         HoldState hold = new HoldState(clerk, lock.name, grant.token, lock.alone, List.of(), null);
         if (!clerk.get(() -> begin(hold, lock, grant))) {

@@ -8,7 +8,7 @@ public final class InUseException extends PlumeriaException {
     private static final long serialVersionUID = 1;
 
     private transient @Nullable Party holder;
-    /** Ends the message, if the holder is known. */
+    /** Appended to the message if the holder is known. */
     private @Nullable String holderClause;
 
     /**
@@ -33,7 +33,7 @@ public final class InUseException extends PlumeriaException {
         return Optional.ofNullable(holder);
     }
 
-    /** Call it only before the application gets the exception. */
+    /** Must only be called before the exception reaches the application. */
     void setHolder(Party holder, String clause) {
         this.holder = holder;
         holderClause = clause;

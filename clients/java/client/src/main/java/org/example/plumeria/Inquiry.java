@@ -4,17 +4,21 @@ import org.example.plumeria.wire.Call;
 import org.jspecify.annotations.Nullable;
 
 /**
- * The questions with which a try learns that another client uses its locks (L45).
+ * The questions that a try-acquire asks to find out whether another client is using its locks (L45).
  *
- * <p>The first question precedes the acquire, so that a failed try costs no op and revokes nothing. Further questions
- * follow while the acquire is queued. Any of them can be skipped or lost, because the try also has a timer.
+ * <p>The first question is sent before the acquire, so that a failed try-acquire costs no op and revokes nothing. More
+ * questions follow while the acquire is queued. Any of them can safely be skipped or lost, because the try-acquire also
+ * has a timer.
  */
 final class Inquiry {
-    /** Longest time for which the first question delays the acquire. Only the acquire shows that the primary hangs. */
+    /** Maximum time that the first question may delay the acquire, since only the acquire can reveal a hung primary. */
     private static final long FIRST_ANSWER_WAIT = 10 * Clerk.MS;
-    /** The first question only delays a try that succeeds, so it is skipped after this many successes in a row. */
+    /**
+     * For a successful try-acquire, the first question only adds delay, so it is skipped after this many successes in a
+     * row.
+     */
     private static final int SUCCESSES_TO_SKIP = 8;
-    /** The pause between the questions of a queued try doubles after each "no". */
+    /** While a try-acquire is queued, the pause between its questions doubles after each "no". */
     private static final long PAUSE_MIN = Clerk.MS;
 
     private static final long PAUSE_MAX = 100 * Clerk.MS;
@@ -22,7 +26,7 @@ final class Inquiry {
     private final Clerk clerk;
     private final LockWaiter waiter;
 
-    /** Whether the acquire waits for the answer to the first question. */
+    /** Whether the acquire is waiting for the answer to the first question. */
     boolean delaysAcquire;
 
     private boolean isQueued;
@@ -47,7 +51,7 @@ final class Inquiry {
         }
     }
 
-    /** Call it once, when the try begins to wait for a holder or an earlier waiter. */
+    /** Call it once, when the try-acquire starts waiting for a holder or an earlier waiter. */
     void onQueued() {
         isQueued = true;
         if (!delaysAcquire) {
@@ -55,7 +59,7 @@ final class Inquiry {
         }
     }
 
-    /** Call it before {@link #end} if the try has succeeded. */
+    /** Call it before {@link #end} if the try-acquire succeeded. */
     void onAcquired() {
         isAcquired = true;
     }
@@ -70,7 +74,7 @@ final class Inquiry {
     }
 
     private void allowAcquire() {
-        // A timer that is due can run after its cancellation.
+        // A timer that is already due can still fire after being cancelled.
         if (!delaysAcquire) {
             return;
         }
@@ -124,7 +128,7 @@ final class Inquiry {
         }
     }
 
-    /** Also frees the call's place in the member (C7). */
+    /** Also frees the call's slot on the member (C7). */
     private void cancel() {
         if (timer != null) {
             timer.cancel();

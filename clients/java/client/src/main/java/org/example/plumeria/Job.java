@@ -22,9 +22,9 @@ import org.jspecify.annotations.Nullable;
  */
 public final class Job {
     private static final Duration PERIOD_MAX = Duration.ofDays(366);
-    /** Longest time by which a call can precede the period that it counts towards. */
+    /** How early a call can arrive and still count towards the next period. */
     private static final long EARLY_CALL_MAX_MS = 1000;
-    /** Interval at which a call that waits for its period checks whether the client is closed. */
+    /** How often a call that is waiting for its period checks whether the client is closed. */
     private static final long CLOSE_CHECK_MS = 20;
 
     private static final String REUSED =
@@ -51,18 +51,18 @@ public final class Job {
     private final Instant start;
     private final Instant end;
     private final Periods periods;
-    /** Whether this job, or one with other options that has the same origin, has had a turn. */
+    /** Whether a turn has been taken by this job, or by a copy of the same original job with different options. */
     private final AtomicBoolean wasUsed;
 
     private final boolean retries;
     private final LockRequest lock;
 
     enum Periods {
-        /** The program has chosen the start and the end. */
+        /** A period whose start and end were chosen by the application. */
         CHOSEN,
-        /** One of the periods with a fixed length and offset. */
+        /** One period in a series with a fixed length and offset. */
         REGULAR,
-        /** All of them. */
+        /** Every period in such a series. */
         RECURRING
     }
 
@@ -89,7 +89,7 @@ public final class Job {
         this.lock = lock;
     }
 
-    /** Returns the job of the period that a call at this moment counts towards. */
+    /** Returns the job for the period that a call made now would count towards. */
     static Job regular(Plumeria client, String name, Duration period, Duration offset, Periods periods) {
         checkLength(period);
         if (Builder.bounded("the offset", offset).compareTo(period) >= 0) {
@@ -287,7 +287,7 @@ public final class Job {
             awaitStart();
         }
         Duration left = Duration.between(Instant.now(), end);
-        // A program can choose a past period on purpose.
+        // An application may choose a past period on purpose.
         LockRequest request = left.isNegative() && periods == Periods.CHOSEN ? lock : lock.within(left);
         Looks looks = new Looks(client.clerk, name, start, end);
         Guard guard;
@@ -320,7 +320,7 @@ public final class Job {
         }
     }
 
-    /** Delays a call that has come just before its period. A backward step of the clock does not prolong the wait. */
+    /** Delays a call that arrives just before its period. Setting the clock back does not prolong the wait. */
     private void awaitStart() throws InterruptedException {
         long earlyMs =
                 start.toEpochMilli() - client.clerk.settings.wallClockMs().getAsLong();
@@ -331,7 +331,7 @@ public final class Job {
     }
 
     private Turn skippedFor(Answers.Mark mark) {
-        // Two regular periods of one job are equal or do not overlap. Chosen periods can overlap on purpose.
+        // A job's regular periods are either identical or disjoint, but chosen periods may overlap on purpose.
         if (periods == Periods.REGULAR && !mark.isFor(start, end) && mark.fromMs() < end.toEpochMilli()) {
             String cause =
                     "' was skipped, because a run with another period or offset already covers the current period; ";

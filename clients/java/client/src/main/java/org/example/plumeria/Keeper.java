@@ -11,11 +11,11 @@ import org.example.plumeria.wire.Refusal;
 import org.jspecify.annotations.Nullable;
 
 /**
- * Keeps the client linked to the primary. It has no thread of its own, and acts in the clerk's steps.
+ * Keeps the client connected to the primary. It has no thread of its own, and runs in the clerk's steps.
  *
- * <p>A client makes before it breaks (L32). While its link is prompt, {@link Upkeep} holds a spare connection to each
- * other member. Otherwise a {@link Search} runs, but the link stays in use until the session is attached elsewhere.
- * docs/internals/client-protocol.md lists the rules under "Connection rules".
+ * <p>Connections are make-before-break (L32). While the link is responsive, {@link Upkeep} maintains a spare connection
+ * to every other member. Otherwise a {@link Search} runs, but the link stays in use until the session is attached
+ * elsewhere. See "Connection rules" in docs/internals/client-protocol.md.
  *
  * <p>Invariant: all spare connections and dials belong to the current session, or to the search for a new one.
  */
@@ -27,15 +27,15 @@ final class Keeper {
     private final Clerk clerk;
     private final Upkeep upkeep;
 
-    /** Null while the link is prompt. */
+    /** Null while the link is responsive. */
     private @Nullable Search search;
     /** Monotonic time at which the search or the upkeep needs to advance. */
     private long due = Long.MAX_VALUE;
-    /** Number of links in a row that have ended before they served a session. */
+    /** Number of consecutive links that ended before serving a session. */
     private int failures;
     /** Whether the listener was told that the session has no primary. */
     private boolean isDisconnected;
-    /** Whether the log has reported the current outage. */
+    /** Whether the current outage has been logged. */
     private boolean hasWarned;
 
     private boolean isRunning;
@@ -70,13 +70,13 @@ final class Keeper {
         }
     }
 
-    /** Makes the keeper advance in a step of its own, so it is safe to call in the middle of any change. */
+    /** Schedules the keeper to advance in a separate step, so this is safe to call in the middle of any change. */
     void wake() {
         due = clerk.now;
         clerk.ticker.plan();
     }
 
-    /** Monotonic time at which the keeper or the link's health needs a tick. */
+    /** Monotonic time at which the keeper or the link's health check needs a tick. */
     long nextDue() {
         Link link = clerk.link;
         return link == null ? due : Math.min(due, link.lateness.nextDue());
@@ -90,7 +90,7 @@ final class Keeper {
         }
     }
 
-    /** Handles the end of a dial or call. Call it outside a step. */
+    /** Handles the completion of a dial or call. Call it outside a step. */
     void onEvent(Runnable report) {
         clerk.runOrClose(() -> clerk.step(() -> {
             report.run();
@@ -115,7 +115,7 @@ final class Keeper {
         due = Math.min(due, next);
     }
 
-    /** Begins or ends the search beside a link. */
+    /** Starts or stops the search that runs alongside a link. */
     private void observe(Link link) {
         link.lateness.hasOthers = !pool.spares.isEmpty() || route.hasOtherAddress(link.connection);
         Health health = link.lateness.health;
@@ -137,7 +137,7 @@ final class Keeper {
         return search;
     }
 
-    /** Dials of other members go on, because they yield spare connections. */
+    /** Dials to other members continue, because they become spare connections. */
     private void onRecovered(Link link) {
         Connection current = link.connection;
         search = null;
@@ -150,7 +150,7 @@ final class Keeper {
         }
     }
 
-    /** Follows the failure of the link's connection, or a rejection by its member. */
+    /** Called when the link's connection fails or its member rejects a call. */
     void onLinkEnded(Link link, IOException why) {
         failures = link.hasServed ? 0 : failures + 1;
         if (clerk.session == null) {
@@ -163,7 +163,7 @@ final class Keeper {
             keepAfterRejection(running, link, refusal);
         }
         onDisconnected(link.connection.endpoint, why);
-        // All clients of the member notice its end at once. A client whose link was late has waited already.
+        // All of a member's clients notice its failure at once. A client whose link was late has already waited.
         if (isSudden) {
             running.delayDials(clerk.now + (long) (link.lateness.lot * clerk.pace.spread));
         }
@@ -178,7 +178,7 @@ final class Keeper {
         }
     }
 
-    /** The member that has rejected a call may serve again, or name its successor. */
+    /** A member that rejected a call may become active again, or point to its successor. */
     private void keepAfterRejection(Search running, Link link, Refusal refusal) {
         Connection connection = link.connection;
         if (!Lead.isHiddenBy(refusal)) {
@@ -196,7 +196,7 @@ final class Keeper {
                 answer -> onAnswer(spare, answer));
     }
 
-    /** Keeps the open connection of a link that has ended, because its member may serve again. */
+    /** Keeps the open connection of a link that has ended, because its member may become active again. */
     private Spare keepAsSpare(Link link) {
         Connection connection = link.connection;
         Spare spare = pool.add(connection);
@@ -245,7 +245,7 @@ final class Keeper {
         }
     }
 
-    /** An answer counts only during a search, because a deposed primary that resumes answers from its stale state. */
+    /** An answer only counts during a search, because a deposed primary that wakes up answers from stale state. */
     void onAnswer(Spare spare, Greeting.Answer answer) {
         if (search == null) {
             return;
@@ -264,7 +264,7 @@ final class Keeper {
             clerk.endSession("it expired or was terminated");
         } else if (refusal.isFinal() && clerk.session == null) {
             clerk.refuseWithoutSession(name -> RefusedException.of(name, refusal));
-            // The next attempt reads the certificate again, and takes no place of a full member meanwhile.
+            // Closing makes the next attempt reread the certificate, and frees a slot on a full member in the meantime.
             pool.closeMember(spare.member());
         }
     }
@@ -285,7 +285,7 @@ final class Keeper {
         boolean isNew = clerk.session == null;
         if (isNew) {
             route.cluster = connection.cluster();
-            // So a short job has a single connection.
+            // This way, a short job uses only one connection.
             pool.clear();
         }
         Link link = new Link(clerk, session, connection, !isNew);
@@ -295,7 +295,7 @@ final class Keeper {
         search = null;
         upkeep.onLinked(!isNew);
         onConnected(connection.endpoint);
-        // The lease counts from the first attempt, so a session that opens late must renew it first.
+        // The lease is measured from the first attempt, so a session that opens late must renew it first.
         Lease lease = session.lease;
         if (isNew && lease.left(clerk.now, clerk.wall) + lease.margin() >= lease.length() / 5 * 4) {
             clerk.onRenewed(lease);
@@ -303,7 +303,7 @@ final class Keeper {
         link.begin();
     }
 
-    /** Reports the first round of a search that finds no primary. */
+    /** Warns the first time that a round of the search finds no primary. */
     void warnOfOutage() {
         if (!hasWarned && !clerk.isClosing) {
             hasWarned = true;

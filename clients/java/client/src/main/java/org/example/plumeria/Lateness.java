@@ -5,11 +5,11 @@ import org.example.plumeria.wire.Answers.Status;
 import org.example.plumeria.wire.Call;
 
 /**
- * Notices when the member of a link stops answering. Its times are monotonic.
+ * Detects when a link's member stops responding. All times are monotonic.
  *
- * <p>A process that hangs keeps its connections open, so a late answer is the only sign of it. A client that waits for
- * a lock or caches one has no request that could be late. So it sends a status call, a probe, if nothing was answered
- * for some time.
+ * <p>A hung process keeps its connections open, so a late answer is the only symptom. A client that is waiting for a
+ * lock or caching one has no request that could be late, so it sends a status call as a probe if it has had no answer
+ * for a while.
  */
 final class Lateness {
     enum Health {
@@ -17,24 +17,24 @@ final class Lateness {
         /** An answer is overdue. The client searches for another primary, but does not dial this one again. */
         LATE,
         /**
-         * Nothing at all has arrived for the silence timeout, although even a status call is waiting, which needs no
-         * commit. The member may hang, or a firewall may have dropped the connection.
+         * Nothing has arrived within the silence timeout, not even the answer to a status call, which needs no commit.
+         * The member may be hung, or a firewall may have dropped the connection.
          */
         SILENT
     }
 
-    /** The part of the spread for which the client waits if the member fails, from 0 to 1 (L32). */
+    /** The fraction of the spread, from 0 to 1, that this client waits if the member fails (L32). */
     final double lot = ThreadLocalRandom.current().nextDouble();
 
     Health health = Health.PROMPT;
     /** Number of the view in which the member was the primary, or 0. */
     long view;
     /**
-     * Whether the client waits for a status, to learn the view and its members. Each new link does, because a reconnect
-     * can mean that they are being replaced.
+     * Whether the client needs a status to learn the view and its members. Every new link does, because a reconnect can
+     * mean that members are being replaced.
      */
     boolean needsView = true;
-    /** Whether the client has a way to another member. Otherwise a probe is of no use. */
+    /** Whether the client has a route to another member, without which probing is pointless. */
     boolean hasOthers;
 
     private final Clerk clerk;
@@ -74,23 +74,25 @@ final class Lateness {
         return Math.min(link.oldestCall(), statusSent);
     }
 
-    /** Since when the client has waited for an answer and received nothing, or {@code Long.MAX_VALUE}. */
+    /** When the client began waiting for an answer without receiving anything, or {@code Long.MAX_VALUE}. */
     private long awaitedSince() {
         long sent = oldestCall();
         return sent == Long.MAX_VALUE ? sent : Math.max(sent, Clerk.mono() - link.connection.quietTime());
     }
 
-    /** From when the link is silent if nothing arrives. */
+    /** When the link will count as silent if nothing arrives. */
     private long silentFrom() {
         if (statusSent == Long.MAX_VALUE) {
             return Long.MAX_VALUE;
         }
         long timeout = clerk.pace.silenceTimeout();
-        // After a pause of this process, the status call still gets its time.
+        // Even if this process was paused, the status call still gets time to be answered.
         return Math.max(awaitedSince() + timeout, statusSent + timeout / 2);
     }
 
-    /** From when the link is late if no answer arrives. Each client waits for its own part of the spread (L32). */
+    /**
+     * When the link will count as late if no answer arrives. Each client waits its own fraction of the spread (L32).
+     */
     private long lateFrom() {
         long slack = statusSent == Long.MAX_VALUE ? 0 : clerk.pace.statusSlack(clerk.settings.tls() != null);
         long due = Math.min(link.answerDue(), statusSent + slack);
@@ -99,7 +101,7 @@ final class Lateness {
                 : Math.max(quietUntil, due + clerk.pace.suspicionTimeout()) + clerk.pace.searchDelay(lot);
     }
 
-    /** Time of the next status call, or at which the health gets worse. */
+    /** When the next status call is due, or the link's health will get worse. */
     long nextDue() {
         return switch (health) {
             case PROMPT -> Math.min(nextStatus(), Math.min(lateFrom(), silentFrom()));

@@ -5,11 +5,11 @@ import org.example.plumeria.wire.Endpoint;
 import org.example.plumeria.wire.Refusal;
 import org.jspecify.annotations.Nullable;
 
-/** The member that a rejection has named as the primary. An unknown id is 0, and an unknown address is null. */
+/** The primary according to a rejection. The id is 0 if unknown, and the address is null if unknown. */
 record Lead(long member, @Nullable Endpoint endpoint) {
     static final Lead NONE = new Lead(0, null);
 
-    /** A member behind a load balancer gives no hint, but its status has the primary's id. */
+    /** A member behind a load balancer gives no hint, but its status includes the primary's id. */
     static boolean isHiddenBy(Refusal refusal) {
         return refusal.kind == Refusal.Kind.NOT_PRIMARY && Endpoint.parseOrNull(refusal.text) == null;
     }

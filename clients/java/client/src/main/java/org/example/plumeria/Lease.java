@@ -1,30 +1,31 @@
 package org.example.plumeria;
 
 /**
- * A lease as the client counts it: from the time of sending (L2), and shorter by a margin (L9). Times are in ns.
+ * A lease as the client measures it: starting when the request was sent (L2), and shortened by a safety margin (L9).
+ * Times are in ns.
  *
- * <p>Only the wall-clock time shows that the machine has slept. So its lead over the monotonic clock counts as elapsed
- * time. {@code slept} is the greatest lead so far, which a backward step does not undo.
+ * <p>Only the wall clock reveals that the machine has slept, so its lead over the monotonic clock counts as elapsed
+ * time. {@code slept} is the largest lead so far, and does not shrink if the clock is set back.
  */
 record Lease(long length, long startMono, long startWall, long slept) {
-    /** A smaller change of the lead can come from rounding, and is not stored. */
+    /** Smaller changes in the lead may be rounding errors, so they are not stored. */
     static final long CLOCK_NOISE = 5 * Clerk.MS;
 
     long margin() {
         return Math.max(length / 10, 50 * Clerk.MS);
     }
 
-    /** The monotonic time at which the lease ends at the latest. */
+    /** The latest monotonic time at which the lease can expire. */
     long deadline() {
         return startMono + length - margin();
     }
 
-    /** The monotonic time at which the next renewal is due, on whichever connection. */
+    /** The monotonic time at which the next renewal is due, regardless of the connection. */
     long renewalDue() {
         return startMono + length / 5 - slept;
     }
 
-    /** Time until the end of the lease. It is negative after the end. */
+    /** Time until the lease expires. Negative once it has expired. */
     long left(long mono, long wall) {
         return deadline() - mono - Math.max(lead(mono, wall), slept);
     }

@@ -22,21 +22,24 @@ import org.example.plumeria.wire.Outcome;
 import org.example.plumeria.wire.Refusal;
 import org.jspecify.annotations.Nullable;
 
-/** A session's connection to the primary. One thread reads, another writes, and neither runs code of the program. */
+/** A session's connection to the primary. One thread reads and another writes, and neither runs application code. */
 final class Link {
-    /** More than one submission in flight hides the round trip. A small number lets batches grow. */
+    /** Having several submissions in flight hides the round trip, while keeping the number small lets batches grow. */
     private static final int SUBMISSIONS_MAX = 4;
-    /** The client gives up a connection on which this many keep-alives are unanswered. Its lease is over by then. */
+    /** The client abandons a connection with this many unanswered keep-alives. By then, its lease has run out. */
     private static final int KEEP_ALIVES_MAX = 8;
-    /** Most unanswered questions of tries. They must fit in a member's limit on calls beside the {@link Queries}. */
+    /**
+     * Maximum unanswered try-acquire questions. Together with the {@link Queries}, they must fit within a member's call
+     * limit.
+     */
     private static final int QUESTIONS_MAX = 32;
-    /** The clients of a JVM renew in this many groups, because the first renewal after a sleep costs the most. */
+    /** A JVM's clients renew in this many groups, because the first renewal after a sleep is the most expensive. */
     private static final int RENEWAL_GROUPS = 4;
 
     private static final long BUSY_PAUSE = 20 * Clerk.MS;
     /** If a renewal brings a new revoke, a notice must follow within this time (L16). */
     private static final long NOTICE_GRACE = 200 * Clerk.MS;
-    /** Longest wait of a release for its write (C2). */
+    /** How long a release waits to be written (C2). */
     private static final long WRITE_WAIT = Clerk.SECOND;
 
     private record Pending<T>(Call<T> call, Consumer<T> onAnswer, Consumer<Refusal> onRefusal) {
@@ -57,21 +60,21 @@ final class Link {
 
     private final ByteArrayOutputStream unwritten = new ByteArrayOutputStream();
     private final Map<Long, Pending<?>> pending = new HashMap<>();
-    /** When each call that needs a prompt answer was sent, by its id and the oldest first. */
+    /** The send time of each call that needs a prompt answer, keyed by id, oldest first. */
     private final Map<Long, Long> awaited = new LinkedHashMap<>();
 
     private final Map<Long, Long> keepAlives = new LinkedHashMap<>();
     private final Set<List<Outbox.Entry>> submissions = new LinkedHashSet<>();
-    /** Who gets the answer to each open question of a try, by its id. */
+    /** The callback for each unanswered try-acquire question, keyed by id. */
     private final Map<Long, Consumer<Boolean>> questions = new HashMap<>();
 
     private long batchesTaken;
     private long batchesWritten;
     /** Id of the call in the last frame, or 0 if that frame was a cancel. */
     private long lastSent;
-    /** Whether the member has answered that call. It has then read all frames, so the socket's buffer is empty. */
+    /** Whether the member has answered that call. If so, it has read all frames and the socket buffer is empty. */
     private boolean isDrained;
-    /** Whether a wait for a write has expired since the last answer to a submission. */
+    /** Whether waiting for a write has timed out since the last answer to a submission. */
     private boolean isStalled;
     /** Whether the member has renewed the lease or executed a submission. */
     boolean hasServed;
@@ -86,7 +89,7 @@ final class Link {
         this.connection = connection;
         waits = new WaitCheck(clerk, this, session.id);
         lateness = new Lateness(clerk, this, isReconnect);
-        // A new primary is busy, so it gets a renewal only when one is due.
+        // A new primary is busy, so only send it a renewal when one is due.
         lastKeepAlive = isReconnect && clerk.isLive ? session.lease.startMono() : Long.MIN_VALUE;
         // A new session attaches with its first calls. The member has just opened it, so requests need not wait (L30).
         noticeDue = isReconnect ? Long.MAX_VALUE : Long.MIN_VALUE;
@@ -95,11 +98,12 @@ final class Link {
     void begin() {
         clerk.pace.onConnected();
         Threads.CONNECTIONS.execute(() -> clerk.runOrClose(this::read));
-        // The first calls get a step of their own. In a new JVM, this one can take so long that they would seem late.
+        // Send the first calls in a separate step. In a fresh JVM, this step can take so long that they would seem
+        // late.
         clerk.after(0, this::sendFirstCalls);
     }
 
-    /** Also wakes the writer, which repeats the calls that the previous link has left unanswered. */
+    /** Also wakes the writer, which resends the calls that the previous link left unanswered. */
     private void sendFirstCalls() {
         if (isCurrent()) {
             fetchMail(List.of());
@@ -121,13 +125,15 @@ final class Link {
         } catch (IOException e) {
             clerk.step(() -> end(e));
         } catch (RuntimeException | Error e) {
-            // Outside a step, a lack of memory damages only the connection.
+            // Outside a step, running out of memory only affects the connection.
             clerk.step(() -> end(new IOException("an internal error occurred in the client: " + e, e)));
             clerk.log(Level.WARNING, "the connection to the cluster failed; the client will reconnect", e);
         }
     }
 
-    /** Returns whether the link goes on. If it has ended, the response belongs to the connection's next user. */
+    /**
+     * Returns whether the link is still in use. If it has ended, the response belongs to the connection's next user.
+     */
     private boolean onResponse() {
         if (!isCurrent()) {
             return false;
@@ -176,7 +182,7 @@ final class Link {
         return frames;
     }
 
-    /** Waits outside a step until the release has left the process (C2). A member that hangs costs only one such wait. */
+    /** Waits outside a step until the release has left the process (C2). A hung member costs only one such wait. */
     void awaitWrite(HoldState released) {
         long deadline = Clerk.mono() + WRITE_WAIT;
         awaitProgress(deadline, () -> !released.isReleaseDue());
@@ -203,7 +209,10 @@ final class Link {
         onEnded(connection.close(why));
     }
 
-    /** Ends the link, but keeps its connection unless the rejection may be about that, such as its certificate. */
+    /**
+     * Ends the link but keeps its connection, unless the connection itself (its certificate, for example) may have
+     * caused the rejection.
+     */
     void leave(Refusal refusal) {
         onEnded(refusal.isFinal() ? connection.close(refusal) : refusal);
     }
@@ -224,7 +233,7 @@ final class Link {
         questions.clear();
         unanswered.forEach(onAnswer -> onAnswer.accept(false));
         clerk.onProgress();
-        // The next link needs the writer, which a member that hangs could block forever.
+        // The next link needs the writer, which a hung member could block forever.
         if (batchesWritten < batchesTaken) {
             connection.close(Route.unused());
         }
@@ -256,8 +265,8 @@ final class Link {
     }
 
     /**
-     * Waking the writer would be a large part of the cost of an idle client. So the step writes the frame itself if that
-     * cannot block: the writer rests, the socket is empty, and no provider of TLS is involved.
+     * Waking the writer would account for much of an idle client's cost, so the step writes the frame itself if that
+     * cannot block: the writer is idle, the socket buffer is empty, and no TLS provider is involved.
      */
     private long sendKeepAlive(Call<Renewed> call, Consumer<Renewed> onAnswer) {
         if (!isDrained || batchesWritten < batchesTaken || clerk.settings.tls() != null) {
@@ -357,7 +366,7 @@ final class Link {
     }
 
     private void onMail(Mail mail) {
-        // A notice can make a guard invalid, so the notices come before the questions.
+        // A notice can invalidate a guard, so handle the notices before the questions.
         noticeDue = mail.notices().isEmpty() ? noticeDue : Long.MAX_VALUE;
         mail.notices().forEach(clerk::onNotices);
         if (mail.notices().contains(List.of())) {
@@ -389,7 +398,7 @@ final class Link {
         return sent.isEmpty() ? 0 : clerk.now - sent.values().iterator().next();
     }
 
-    /** Monotonic time of the oldest call whose answer the member does not hold back for long, or {@code Long.MAX_VALUE}. */
+    /** Monotonic send time of the oldest call that the member should answer promptly, or {@code Long.MAX_VALUE}. */
     long oldestCall() {
         if (awaited.isEmpty() && keepAlives.isEmpty()) {
             return Long.MAX_VALUE;
@@ -397,7 +406,7 @@ final class Link {
         return clerk.now - Math.max(oldestAge(awaited), oldestAge(keepAlives));
     }
 
-    /** Monotonic time from which the oldest answer is due, or {@code Long.MAX_VALUE}. */
+    /** Monotonic time at which the oldest answer is due, or {@code Long.MAX_VALUE}. */
     long answerDue() {
         return Math.min(
                 awaited.isEmpty() ? Long.MAX_VALUE : clerk.now - oldestAge(awaited),
@@ -416,7 +425,7 @@ final class Link {
             return lastKeepAlive + interval;
         }
         long spacing = interval / RENEWAL_GROUPS;
-        // A forward step of the wall clock has used up a part of the interval, too.
+        // If the wall clock has jumped forward, that also uses up part of the interval.
         long slept = lastKeepAlive == session.lease.startMono() ? session.lease.slept() : 0;
         return (lastKeepAlive + interval - slept) / spacing * spacing;
     }
@@ -427,7 +436,7 @@ final class Link {
         return awaited.isEmpty() ? due : clerk.now;
     }
 
-    /** Sends what is due. */
+    /** Sends whatever is due. */
     void onTick() {
         if (clerk.now >= nextKeepAlive()) {
             if (keepAlives.size() == KEEP_ALIVES_MAX) {
@@ -443,7 +452,7 @@ final class Link {
         lateness.onTick();
     }
 
-    /** Call it if the session may have been attached to another connection, which would then have got its notices. */
+    /** Call it if the session may have been attached to another connection, which would have received its notices. */
     void reclaimNotices() {
         sendAttach();
         waits.onNoticesLost();
@@ -477,7 +486,8 @@ final class Link {
             onRefusal(refusal);
             return;
         }
-        // The primary does not block a forced lock for the renewed lease. So its guards must be invalid first (L28).
+        // The primary does not block a forcibly released lock for the renewed lease, so its guards must be invalidated
+        // first (L28).
         if (clerk.onNotices(answer.notices())) {
             noticeDue = Math.min(noticeDue, clerk.now + NOTICE_GRACE);
         }

@@ -16,17 +16,17 @@ import org.example.plumeria.wire.Outcome;
 import org.jspecify.annotations.Nullable;
 
 /**
- * The client's state of one name.
+ * The client's state for one lock name.
  *
- * <p>Users, answers and notices only record facts, and {@link #settle} decides what follows. A lock has at most one
- * pending request (L13), and notices take effect only while it has none. So the order in which answers and
- * notices arrive does not matter. Only a forced release ends the guards at once (L23).
+ * <p>Users, answers and notices only record facts, and {@link #settle} decides what to do about them. A lock has at
+ * most one pending request (L13), and notices only take effect while it has none, so the order in which answers and
+ * notices arrive does not matter. Only a forced release invalidates the guards immediately (L23).
  *
  * <p>A plain release does not count as pending, and an acquire may follow it at once. If that acquire overtakes it, the
  * primary reports the old grant as already held, and the client never uses such a grant.
  */
 final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
-    /** An acquire that waits in the primary's queue. */
+    /** An acquire that is waiting in the primary's queue. */
     record Place(long number, Mode mode, boolean isSet) {}
 
     private enum Step {
@@ -47,17 +47,17 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
 
     final String name;
     final List<LocalLock> alone = List.of(this);
-    /** In the order of their arrival. */
+    /** In arrival order. */
     final SequencedSet<LockWaiter> waiters = new LinkedHashSet<>();
     /** The waiters that have not learned yet that the lock is in use. */
     final Set<LockWaiter> uninformed = new LinkedHashSet<>();
     /** See {@link Sections}. */
     final List<HoldState> staleSections = new ArrayList<>();
-    /** Number of holds that rely on the grant, including invalid ones with a promise (L28). */
+    /** Number of holds that rely on the grant, including invalid ones that still have guaranteed time left (L28). */
     int users;
     /** Monotonic time at which the last user stopped. */
     long usedAt;
-    /** Whether the revoke hook runs, or pauses after a failure. */
+    /** Whether the revoke hook is running, or is pausing after a failure. */
     boolean isInHook;
 
     boolean isPending;
@@ -68,7 +68,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
 
     private final Clerk clerk;
     private @Nullable Place place;
-    /** The client must repeat the queued acquire to learn its state (L11). */
+    /** Whether the client must resend the queued acquire to learn its state (L11). */
     private boolean isPlaceStale;
 
     private Due due = Due.NONE;
@@ -76,11 +76,11 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     private long toRelease;
     /** Token of an unanswered plain release, or 0. */
     private long releasing;
-    /** Greatest token that the primary has confirmed as released, or whose plain release was sent. */
+    /** Highest token that the primary has confirmed as released, or whose plain release was sent. */
     private long released;
-    /** Greatest token that an operator has ended. */
+    /** Highest token that an operator has forcibly released. */
     private long forced;
-    /** Token of a forced release that the client has not confirmed, or 0. */
+    /** Token of a forced release that the client has not acknowledged, or 0. */
     private long unconfirmed;
 
     private @Nullable Notice granted;
@@ -100,7 +100,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         return !clerk.claims.isEmpty() && clerk.claims.containsKey(this);
     }
 
-    /** Returns a copy, in the order of their arrival. */
+    /** Returns a copy, in arrival order. */
     List<Claim> claims() {
         return List.copyOf(clerk.claims.getOrDefault(this, List.of()));
     }
@@ -109,7 +109,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         return Objects.requireNonNull(grant);
     }
 
-    /** Whether the session neither holds nor requests the lock. */
+    /** Whether the session is neither holding nor requesting the lock. */
     boolean isBlank() {
         return grant == null && place == null && toRelease == 0 && releasing == 0 && !isPending;
     }
@@ -126,7 +126,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         return users > 0 && !isInHook && grant != null && (grant.mode == Mode.EXCLUSIVE || mode == Mode.EXCLUSIVE);
     }
 
-    /** Whether the only user may never reach the application, so that tries must wait for it. */
+    /** Whether the only hold might never reach the application, in which case try-acquires must wait for it. */
     boolean isHeldTentatively() {
         return users > 0 && !isInHook && grant != null && grant.lastUser != null && grant.lastUser.isTentative;
     }
@@ -135,7 +135,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         return users > 0 && grant != null && grant.lastUser != null && grant.lastUser.isRun;
     }
 
-    /** Whether the grant and its users allow a further user. */
+    /** Whether the grant and its current users allow another user. */
     boolean admits(Mode mode, Caching caching) {
         Grant held = grant;
         if (held == null || held.mode != mode || held.token <= forced || held.isSpent || isInHook || isPending) {
@@ -166,12 +166,15 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
                 && staleSections.stream().anyMatch(section -> section.token == held.token);
     }
 
-    /** A program that acquires again after a loss gets a new grant, even inside its stale critical section. */
+    /** An application that reacquires after a loss gets a new grant, even inside its stale critical section. */
     private boolean isKeptForStaleSection() {
         return isUnderStaleSection() && waiters.stream().noneMatch(LockWaiter::passesStaleSections);
     }
 
-    /** A renewal that was sent at this time has listed all revokes. Without one, the other session has given up. */
+    /**
+     * Called when a renewal sent at this time has listed all revokes. If there was none for this lock, the other
+     * session has given up.
+     */
     void onRevokesListed(long sentAt) {
         if (heldGrant().wantedAt < sentAt) {
             heldGrant().isWanted = false;
@@ -185,7 +188,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         heldGrant().isLastAcquisition = true;
     }
 
-    /** The grant goes back when its users have stopped. */
+    /** Gives the grant back once its users have finished. */
     void giveUp() {
         if (grant != null) {
             grant.isSpent = true;
@@ -204,7 +207,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         clerk.touch(this);
     }
 
-    /** Forgets all that belongs to the session. */
+    /** Forgets all state that belongs to the session. */
     void onSessionEnded() {
         drop();
         waiters.forEach(waiter -> waiter.number = 0);
@@ -231,7 +234,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         clerk.touch(this);
     }
 
-    /** Records a notice. It keeps the latest grant and the latest revoke for {@link #takeNotices}. */
+    /** Records a notice, keeping the latest grant and the latest revoke for {@link #takeNotices}. */
     void onNotice(Notice notice) {
         if (notice.kind() == Notice.Kind.FORCED) {
             onForced(notice.token());
@@ -240,20 +243,20 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
                 granted = notice;
             }
         } else {
-            // For one grant, a demand to release it replaces a demand to share it.
+            // For the same grant, a request to release it supersedes a request to share it.
             boolean keepsShared = notice.flag();
             if (revoked == null
                     || notice.token() > revoked.token()
                     || (notice.token() == revoked.token() && !keepsShared)) {
                 revoked = notice;
             }
-            // The primary may have granted the acquire, and the notice of that is lost or late.
+            // The primary may have granted the acquire, with the grant notice lost or delayed.
             isPlaceStale |= place != null && notice.token() > released;
         }
         clerk.touch(this);
     }
 
-    /** Does all that the facts allow. Only {@link Clerk#settle} calls it. */
+    /** Takes every action that the recorded facts allow. Only called by {@link Clerk#settle}. */
     void settle() {
         if (!isPending) {
             takeNotices();
@@ -261,7 +264,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
                 claims().forEach(claim -> claim.settle(this));
             }
             if (isForced()) {
-                // The release confirms the forced end, so it must wait until all users have stopped (L23).
+                // The release acknowledges the forced release, so it must wait until all users have stopped (L23).
                 if (users == 0) {
                     release();
                 }
@@ -269,14 +272,14 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
                 serve(grant);
             }
 
-            // A lock set whose request has lost its place or grant at this lock must ask again for all its locks.
+            // If a lock set's request has lost its place or grant on this lock, it must request all its locks again.
             LockWaiter first = front();
             if (first != null && first.number != 0 && !isAssembling(first)) {
                 first.dissolve();
             }
         }
         if (isKeptForStaleSection()) {
-            // A shared critical section does not conflict with a shared lost one, but needs a new grant.
+            // A shared critical section does not conflict with a stale shared one, but needs a new grant.
             waiters.forEach(LockWaiter::warnOfStaleSection);
         }
         if (!uninformed.isEmpty() && !isHeldTentatively() && isKnownInUse()) {
@@ -306,10 +309,10 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         }
         granted = null;
 
-        // A release confirms a forced end (L23). If the client still has that grant, settle releases it.
+        // A release acknowledges a forced release (L23). If the client still has that grant, settle releases it.
         if (unconfirmed != 0 && toRelease == 0) {
             if (grant == null || grant.token > unconfirmed) {
-                // The ended grant can belong to the queued acquire, which has then lost its place.
+                // The ended grant may belong to the queued acquire, which would then have lost its place.
                 toRelease = unconfirmed;
                 isPlaceStale = place != null;
             }
@@ -325,7 +328,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
             if (grant == null && (place != null || toRelease != 0)) {
                 return; // The revoke can concern a grant that is on its way.
             } else if (grant == null) {
-                // The client does not know this grant, which blocks other sessions until its release (L12).
+                // The client does not know about this grant, which blocks other sessions until it is released (L12).
                 toRelease = revoke.token();
             } else if (grant.token == revoke.token() && (grant.mode == Mode.EXCLUSIVE || !keepsShared)) {
                 onWanted(grant);
@@ -350,7 +353,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         }
     }
 
-    /** Starts waiters in their order, and gives an idle grant back unless it stays in the cache. */
+    /** Starts waiters in order, and gives an idle grant back unless it stays cached. */
     private void serve(Grant held) {
         LockWaiter first = front();
         while (first != null && held.hasTurn(first.arrival, clerk.now) && first.tryStart()) {
@@ -372,7 +375,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
             }
         }
 
-        // The grant goes back. A failed hook repeats this step, and must not repeat the warning.
+        // The grant is being given back. This step runs again if the hook fails, but must only warn once.
         if (isUnderStaleSection() && held.failures == 0) {
             clerk.log(
                     Level.WARNING,
@@ -381,7 +384,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
                     null);
         }
         held.isSpent = true;
-        // A grant that has had no user needs no hook.
+        // A grant that was never used needs no hook.
         boolean wasUsed = caching != null;
         boolean hasStartedHook = wasUsed && clerk.hooks.start(this, held);
         if (!hasStartedHook) {
@@ -406,7 +409,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         return grant != null && grant.token <= forced;
     }
 
-    /** Whether the request of this set has a place or a usable grant at this lock. */
+    /** Whether this lock set's request has a place or a usable grant on this lock. */
     private boolean isAssembling(LockWaiter waiter) {
         long number = waiter.number;
         return number != 0
@@ -420,7 +423,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
             return Step.NONE;
         }
         Step step = neededStep();
-        // A lock set could overtake a release and end its grant, and the other requests are too rare to hurry.
+        // A lock set could overtake a release and end its grant, and other requests are too rare to optimize.
         return releasing == 0 || step == Step.ACQUIRE ? step : Step.NONE;
     }
 
@@ -453,7 +456,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         return first.isGathered() ? Step.ACQUIRE_SET : Step.NONE;
     }
 
-    /** Whether the grant for this place would serve the waiter. Only waiters for a single lock can inherit a place. */
+    /** Whether a grant for this place would suit the waiter. Only single-lock waiters can inherit a place. */
     private boolean canUse(LockWaiter waiter, Place queued) {
         if (waiter.isSet() || queued.isSet()) {
             return waiter.number == queued.number();
@@ -461,7 +464,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         return waiter.mode(this) == queued.mode();
     }
 
-    /** The request is made when it is sent. So a release and the next acquire can become one request. */
+    /** The request is only built when it is sent, so that a release and the next acquire can be combined. */
     @Override
     public Outbox.@Nullable Entry nextRequest(Outbox outbox) {
         due = Due.NONE;
@@ -489,14 +492,14 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         return new Outbox.Entry(
                 new Call.Request(asked.number(), Command.acquire(name, asked.mode() == Mode.EXCLUSIVE)),
                 then((number, outcome) -> {
-                    // After a refusal, the acquire may still have its place or a grant. A cancel ends both.
+                    // After a rejection, the acquire may still have its place or a grant. A cancel removes either.
                     if (!outcome.isRefusal()) {
                         onAcquire(asked, outcome);
                     }
                 }));
     }
 
-    /** A cancel also ends the grant if the primary has made it meanwhile (L12). */
+    /** A cancel also ends the grant, if the primary has issued one in the meantime (L12). */
     private Outbox.Entry askCancel(Outbox outbox, Place asked) {
         place = null;
         return cancel(outbox, asked.number());
@@ -506,7 +509,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         return outbox.number(Command.cancel(name, acquire), then((number, outcome) -> {}));
     }
 
-    /** Makes the release or transfer. If possible, a release also asks for the lock again, for the first waiter. */
+    /** Builds the release or transfer. If possible, a release also requests the lock again for the first waiter. */
     private Outbox.Entry askRelease(Outbox outbox) {
         Map<LocalLock, Transfer> transfers = clerk.openSession().transfers;
         Transfer transfer = transfers.isEmpty() ? null : transfers.get(this);
@@ -532,7 +535,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
                 }));
     }
 
-    /** Lets the next acquire follow without waiting for the answer, which cannot be a refusal (L13). */
+    /** Lets the next acquire follow without waiting for the answer, since a release cannot be rejected (L13). */
     private Outbox.Entry askPlainRelease(Outbox outbox, long token) {
         isPending = false;
         releasing = token;
@@ -556,7 +559,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         toRelease = toRelease == token ? 0 : toRelease;
     }
 
-    /** Adds what each outcome needs. A refusal fails all waiters. */
+    /** Wraps the handler with the work common to all outcomes. A rejection fails all waiters. */
     private Outbox.Handler then(Outbox.Handler handler) {
         return (number, outcome) -> {
             isPending = false;
@@ -568,7 +571,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         };
     }
 
-    /** After any other outcome than these, the session has no place, and the waiters ask again. */
+    /** Any outcome not handled here leaves the session without a place, so the waiters ask again. */
     void onAcquire(Place asked, Outcome outcome) {
         place = outcome.kind() == Outcome.Kind.QUEUED ? asked : null;
         if (outcome.kind() == Outcome.Kind.GRANTED) {

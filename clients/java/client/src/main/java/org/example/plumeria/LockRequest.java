@@ -22,7 +22,7 @@ public final class LockRequest extends Request<Guard> {
     /** Null unless this is a job. */
     private @Nullable Looks looks;
 
-    /** A ticket, and whether the request waits for the lock if the ticket is spent. */
+    /** A ticket, and whether to wait for the lock if the ticket is spent. */
     record Presented(Ticket content, boolean waits) {}
 
     LockRequest(Clerk clerk, String name, Mode mode, @Nullable Presented ticket) {
@@ -147,7 +147,7 @@ public final class LockRequest extends Request<Guard> {
         return request;
     }
 
-    /** A job that waited for a primary beyond its period could keep the next period from its run. */
+    /** A job that kept waiting for a primary after its period could prevent the next period's run. */
     LockRequest within(Duration periodLeft) {
         LockRequest request = copy(locks, caching, maxHold, outageGrace, ticket);
         if (periodLeft.compareTo(Duration.ofNanos(outageGrace)) < 0) {
@@ -156,7 +156,7 @@ public final class LockRequest extends Request<Guard> {
         return request;
     }
 
-    /** Returns a request that the listener gets as this kind, or not at all. */
+    /** Returns a request that is reported to the listener as this kind, or not at all if it is null. */
     LockRequest as(Listener.@Nullable Kind reported) {
         LockRequest request = copy(locks, caching, maxHold, outageGrace, ticket);
         request.outageWait = outageWait;
@@ -164,7 +164,7 @@ public final class LockRequest extends Request<Guard> {
         return request;
     }
 
-    /** Returns the request of one call of a job. */
+    /** Returns the request for one invocation of a job. */
     LockRequest asJob(Looks looks) {
         LockRequest request = as(Listener.Kind.RUN);
         request.looks = looks;

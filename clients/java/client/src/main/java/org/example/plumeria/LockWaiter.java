@@ -11,10 +11,11 @@ import org.example.plumeria.wire.Command;
 import org.jspecify.annotations.Nullable;
 
 /**
- * A waiter for one lock or a set.
+ * A waiter for a single lock or a lock set.
  *
- * <p>A set joins the local queues of all its locks in one step, so two sets have the same order in every queue.
- * When it is first in all of them and the session holds none of the locks, one request asks for all (L19).
+ * <p>A lock set joins the local queues of all its locks in one step, so any two sets are in the same order in every
+ * queue. Once it is first in all of them and the session holds none of the locks, a single request asks for them all
+ * (L19).
  */
 sealed class LockWaiter extends Waiter<Guard> permits Claim {
     private static final String STUCK =
@@ -27,11 +28,11 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
     final List<LocalLock> locks = new ArrayList<>(1);
     /** Number of the request for the whole set, or 0. */
     long number;
-    /** Whether this critical section counts as nested in a lost one. */
+    /** Whether this critical section counts as nested in a stale one. */
     private boolean isNested;
 
     private boolean hasWarnedOfStaleSection;
-    /** Null unless this is a try that asks the holders. */
+    /** Null unless this is a try-acquire that queries the holders. */
     private @Nullable Inquiry inquiry;
 
     LockWaiter(Clerk clerk, SortedMap<String, Mode> modes, Caching caching, @Nullable Duration maxHold) {
@@ -52,7 +53,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
                 .toList();
     }
 
-    /** Names the lock that is known to be in use. A member does not report that for a set. */
+    /** Reports the lock that is known to be in use. For a lock set, the member does not say which one that is. */
     @Override
     InUseException inUse() {
         for (LocalLock lock : locks) {
@@ -98,13 +99,13 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         if (lost.isEmpty() || result.isDone() || hasTimeout || passesStaleSections()) {
             return;
         }
-        // Any thread can continue asynchronous work, so this call may be a part of it and would then wait for itself.
+        // Asynchronous work can continue on any thread, so this call may be part of it, and would then wait for itself.
         if (lost.stream().allMatch(section -> section.purpose == Purpose.ASYNC_SECTION)) {
             clerk.after(clerk.settings.lease().toNanos(), this::failIfStuck);
         }
     }
 
-    /** A grant that the session already has may serve the try without any call. */
+    /** A grant that the session already has may satisfy the try-acquire without any call. */
     boolean asksBeforeAcquire() {
         return isSet() || locks.get(0).grant == null;
     }
@@ -113,7 +114,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         return inquiry != null && inquiry.delaysAcquire;
     }
 
-    /** This is no error, because a maximum hold or another thread can end the enclosing use. */
+    /** This is not an error, because a maximum hold time or another thread can end the enclosing acquisition. */
     private void warnOfOwnSection(LocalLock lock) {
         if (!lock.isUsedAgainst(mode(lock))) {
             return;
@@ -161,7 +162,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         return lock.isUsedAgainst(mode(lock)) && !lock.isHeldTentatively() && (looks == null || lock.isHeldByRun());
     }
 
-    /** Whether this is a manual acquire, or a critical section that counts as nested in a lost one. */
+    /** Whether this is a manual acquire, or a critical section that counts as nested in a stale one. */
     boolean passesStaleSections() {
         return purpose == Purpose.MANUAL
                 || isNested
@@ -193,7 +194,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         return false;
     }
 
-    /** The waiters behind a set learn it, too. */
+    /** The waiters queued behind a lock set are told as well. */
     @Override
     void onInUse() {
         if (isSet() && !isKnownInUse) {
@@ -227,7 +228,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         }
     }
 
-    /** Starts the acquisition if all grants allow it. Returns whether it has. */
+    /** Starts the acquisition if all grants allow it, and returns whether it started. */
     boolean tryStart() {
         for (LocalLock lock : locks) {
             if (!lock.admits(mode(lock), caching) || (isSet() && lock.heldGrant().acquire != number)) {
@@ -285,7 +286,9 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         return locks;
     }
 
-    /** One lock has lost its place or grant. The others give back theirs, and the set asks again. */
+    /**
+     * Called when one lock has lost its place or grant. The other locks give up theirs, and the set is requested again.
+     */
     void dissolve() {
         number = 0;
         locks.forEach(clerk::touch);

@@ -9,19 +9,19 @@ import org.jspecify.annotations.Nullable;
 /** Logs calls that have waited for 5 s (C15). One timer serves all waiters, so a short wait costs almost nothing. */
 final class LongWaits {
     private static final long LONG = 5 * Clerk.SECOND;
-    /** Shortest time between two lines. */
+    /** Minimum interval between log lines. */
     private static final long LINE_INTERVAL = 10 * Clerk.SECOND;
-    /** Shortest time between two checks. Each one passes all earlier waiters. */
+    /** Minimum interval between checks, since each one iterates over all earlier waiters. */
     private static final long CHECK_INTERVAL = 100 * Clerk.MS;
-    /** Most names that the client remembers as logged. */
+    /** Maximum number of logged names that the client remembers. */
     private static final int NAMES_MAX = 1000;
 
     private final Clerk clerk;
-    /** Names that were logged and not obtained since, the oldest first. */
+    /** Names that were logged and have not been acquired since, oldest first. */
     private final SequencedSet<String> logged = new LinkedHashSet<>();
-    /** Arrival of the last waiter that a check has found to be long. */
+    /** Arrival number of the last waiter that a check found to have waited too long. */
     private long checked;
-    /** Monotonic time from which a line may be logged. */
+    /** Monotonic time after which another line may be logged. */
     private long nextLine;
 
     private @Nullable Timer timer;
@@ -64,7 +64,7 @@ final class LongWaits {
         }
     }
 
-    /** For a set, the line names a lock that this client holds, if there is one. */
+    /** For a lock set, the line mentions a lock that this client holds, if there is one. */
     private void log(Waiter<?> waiter) {
         nextLine = clerk.now + LINE_INTERVAL;
         if (logged.size() > NAMES_MAX) {

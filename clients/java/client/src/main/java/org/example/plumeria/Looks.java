@@ -9,31 +9,31 @@ import org.example.plumeria.wire.Call;
 import org.jspecify.annotations.Nullable;
 
 /**
- * The looks with which one call of a job learns that it need not wait for the job's lock (L35).
+ * The status checks, or looks, that tell a job's caller when it need not wait for the job's lock (L35).
  *
- * <p>Most callers only learn that their period is done. So a caller looks at the job's latest run while it requests the
- * lock, and leaves the queue once it knows enough. A look can only make a caller skip: the right to run always comes
- * from {@link Run#begin}.
+ * <p>Most callers only find out that their period is already done, so a caller looks at the job's latest run while
+ * requesting the lock, and leaves the queue as soon as it knows enough. A look can only make a caller skip: permission
+ * to run always comes from {@link Run#begin}.
  *
  * <p>A busy lock alone is no reason to skip. Its holder may be another caller that is about to find the period done, or
- * a program that is no run of the job, and the period would then lose its run.
+ * a process that is not running the job at all, and skipping would then leave the period without a run.
  */
 final class Looks {
     /** How long a job that is due waits for its lock, if the holder is not running the job. */
     private static final long JOB_WAIT = 5 * Clerk.SECOND;
-    /** The pause between two looks doubles from the first of these to the second. */
+    /** The pause between looks starts at the minimum and doubles up to the maximum. */
     private static final long PAUSE_MIN = 10 * Clerk.MS;
 
     private static final long PAUSE_MAX = 500 * Clerk.MS;
 
-    /** The mark that shows that the period is done, or null. */
+    /** The mark showing that the period is done, or null. */
     volatile Answers.@Nullable Mark done;
 
     private final Clerk clerk;
     private final String name;
     private final Instant start;
     private final Instant end;
-    /** Completes after the first look, even if that has failed. */
+    /** Completes after the first look, even if it failed. */
     private final Promise<Boolean> hasLooked = new Promise<>();
 
     private @Nullable LockWaiter waiter;
@@ -41,7 +41,7 @@ final class Looks {
     private boolean isQueued;
     private boolean isOver;
     private int pauses;
-    /** Cancels the call or pause that is under way. */
+    /** Cancels the current call or pause. */
     private Runnable cancel = () -> {};
 
     Looks(Clerk clerk, String name, Instant start, Instant end) {
@@ -58,15 +58,15 @@ final class Looks {
     }
 
     /**
-     * How long the call waits for a holder, in ns. That ends with the period, because a later run could prevent the
-     * next period's run. A period that is already over was chosen on purpose, and has no known successor.
+     * How long the call waits for a holder, in ns. The wait stops at the end of the period, because a later run could
+     * prevent the next period's run. A period that is already over was chosen on purpose, and has no known successor.
      */
     long holderWait() {
         long leftMs = end.toEpochMilli() - clerk.settings.wallClockMs().getAsLong();
         return leftMs > 0 ? Math.clamp(leftMs, Waiter.TRY_WAIT / Clerk.MS, JOB_WAIT / Clerk.MS) * Clerk.MS : JOB_WAIT;
     }
 
-    /** Call it once, when the waiter begins to wait for a holder or an earlier waiter. */
+    /** Call it once, when the waiter starts waiting for a holder or an earlier waiter. */
     void onQueued() {
         isQueued = true;
         if (hasLooked.isDone()) {
@@ -74,7 +74,7 @@ final class Looks {
         }
     }
 
-    /** Call it outside a step, when the caller has the lock. Returns {@link #done}. */
+    /** Call it outside a step, once the caller holds the lock. Returns {@link #done}. */
     Answers.@Nullable Mark awaitFirst() throws InterruptedException {
         try {
             if (!hasLooked.isDone()) {
@@ -86,7 +86,7 @@ final class Looks {
         }
     }
 
-    /** The wait is over. If it has succeeded, the first look continues. */
+    /** Called when the wait is over. If it succeeded, the first look continues. */
     void end(boolean isAcquired) {
         isOver = true;
         if (!isAcquired || hasLooked.isDone()) {
@@ -98,13 +98,13 @@ final class Looks {
         Promise<Optional<Answers.Job>> answer =
                 clerk.queries.start(name, () -> Call.latestRun(clerk.openSession().id, name), false);
         cancel = answer::cancel;
-        // The acquire reports any error.
+        // Errors are left for the acquire to report.
         answer.onDone(() -> onLook(answer.failure() == null ? answer.get().orElse(null) : null));
     }
 
     private void onLook(Answers.@Nullable Job latest) {
         isRunning = latest != null && latest.isRunning();
-        // Only the cluster may judge a mark of any other period, because the job's schedule can have changed.
+        // Only the cluster can interpret a mark for a different period, because the job's schedule may have changed.
         if (latest != null && latest.isMarked() && !isRunning && latest.run().isFor(start, end)) {
             done = latest.run();
             skip();
@@ -116,8 +116,8 @@ final class Looks {
     }
 
     /**
-     * Only the holder knows whether it has finished. The cluster calls a run "running" until its release arrives, and
-     * cannot tell a cached lock from a used one.
+     * Only the holder knows whether it has finished. The cluster considers a run "running" until its release arrives,
+     * and cannot tell a cached lock from one in use.
      */
     private void askHolder() {
         if (isOver) {
@@ -164,7 +164,7 @@ final class Looks {
             return;
         }
         Timer timer = clerk.after(Pace.doubled(PAUSE_MIN, pauses++, PAUSE_MAX), () -> {
-            // A timer that is due can run after its cancellation.
+            // A timer that is already due can still fire after being cancelled.
             if (!isOver) {
                 look();
             }

@@ -10,15 +10,18 @@ import java.util.concurrent.atomic.AtomicLong;
 import org.example.plumeria.FenceConnection.Dialect;
 import org.jspecify.annotations.Nullable;
 
-/** Detects transactions that their lock does not protect. */
+/** Detects transactions that are not protected by their lock. */
 final class Mistakes {
-    /** Any other client than a strict one examines its first blocks, and then one in each interval (spec/fence.sql). */
+    /**
+     * Unless it is strict, a client examines only its first fenced transactions, and then one per interval
+     * (spec/fence.sql).
+     */
     private static final int EXAMINED_FIRST = 100;
 
     private static final int EXAMINED_INTERVAL = 101;
-    /** Shortest time between two equal warnings about one lock. */
+    /** Minimum interval between identical warnings about the same lock. */
     private static final long WARNING_INTERVAL = 60 * Clerk.SECOND;
-    /** Beyond this number, the client forgets its oldest warning, and can repeat it early. */
+    /** Beyond this many warnings, the client forgets the oldest one and may repeat it early. */
     private static final int REMEMBERED_MAX = 1000;
 
     private static final String UNUSED =
@@ -32,7 +35,7 @@ final class Mistakes {
             .orElse(null);
 
     private final Clerk clerk;
-    /** Monotonic time from which each line may be logged again, the oldest first. */
+    /** Monotonic time after which each line may be logged again, oldest first. */
     private final SequencedMap<String, Long> nextWarning = new LinkedHashMap<>();
 
     private final AtomicLong blocks = new AtomicLong();
@@ -41,7 +44,7 @@ final class Mistakes {
         this.clerk = clerk;
     }
 
-    /** Throws if an exclusive critical section on this thread would certainly end before its transaction commits. */
+    /** Throws if an exclusive critical section on this thread is certain to end before its transaction commits. */
     static void beforeCriticalSection(String name) {
         if (PROBE != null && PROBE.commitsAfterCaller()) {
             throw new FenceException(name, EARLY_RELEASE);
@@ -55,7 +58,7 @@ final class Mistakes {
         }
     }
 
-    /** The program has released a hold on this thread. Its open transaction, if any, must now roll back. */
+    /** Called when the application releases a hold on this thread. Any open transaction must now roll back. */
     void onReleased(HoldState hold) {
         if (PROBE != null
                 && PROBE.isOpen()
@@ -68,7 +71,7 @@ final class Mistakes {
         }
     }
 
-    /** Returns the activity after a fenced block that does nothing, or -1 if this block is not examined. */
+    /** Returns the activity count expected after an empty fenced transaction, or -1 if this one is not examined. */
     long beforeBlock(FenceConnection db, HoldState hold) throws SQLException {
         if (hold.allows(Warning.NO_TABLE) || hold.isOfHook()) {
             return -1;
@@ -80,11 +83,11 @@ final class Mistakes {
         } else if (db.dialect == Dialect.POSTGRESQL && PROBE != null && PROBE.isOfTest()) {
             return -1; // The activity does not count a table that the test has used before.
         }
-        // MySQL also counts the check of the tag and the second query of the activity.
+        // MySQL also counts the tag check and the second activity query.
         return db.dialect == Dialect.MYSQL ? db.mysqlActivity() + 2 : 0;
     }
 
-    /** Takes the result of {@link #beforeBlock}. Returns whether the marked transaction is still open. */
+    /** Takes the result of {@link #beforeBlock}, and returns whether the tagged transaction is still open. */
     boolean afterBlock(FenceConnection db, String name, String tag, long idle) throws SQLException {
         if (idle < 0) {
             return db.hasTag(tag);
@@ -97,7 +100,8 @@ final class Mistakes {
     }
 
     private void reportUnusedTransaction(String name) {
-        // The check has false alarms, and examines only some blocks, so it must not fail an application in production.
+        // The check can give false positives and only samples fenced transactions, so it must not fail an application
+        // in production.
         if (clerk.settings.isStrict()) {
             throw new FenceException(name, UNUSED);
         }

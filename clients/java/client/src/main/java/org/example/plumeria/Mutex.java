@@ -6,17 +6,17 @@ import java.util.function.Supplier;
 import org.jspecify.annotations.Nullable;
 
 /**
- * A mutex that no error can leave locked. The JVM frees a monitor even on a full stack, where a call of {@code unlock}
- * would fail.
+ * A mutex that cannot be left locked by an error. The JVM releases a monitor even when the stack is full, whereas a
+ * call to {@code unlock} would fail.
  *
- * <p>A monitor wakes only one waiter. If that is a virtual thread without a free carrier, all other waiters stall, and
- * the lease would end. So virtual threads queue at a monitor of their own, and at most two threads compete for
- * {@link #owner}.
+ * <p>A monitor wakes only one waiter. If that is a virtual thread without a free carrier, all other waiters stall and
+ * the lease would expire. Virtual threads therefore queue on a separate monitor, so that at most two threads compete
+ * for {@link #owner}.
  */
 final class Mutex {
     private static final AtomicReferenceFieldUpdater<Mutex, Thread> OWNER =
             AtomicReferenceFieldUpdater.newUpdater(Mutex.class, Thread.class, "owner");
-    /** Attempts before the first pause. They outlast a usual step of the clerk. */
+    /** Number of spins before the first pause, enough to outlast a typical clerk step. */
     private static final int SPINS_MAX = 200;
 
     private static final long PAUSE_NS = 20_000;

@@ -9,7 +9,7 @@ import java.util.Comparator;
 final class Names {
     static final int NAME_MAX_BYTES = 255;
 
-    /** The order of the cluster. It differs from that of {@link String} beyond U+FFFF. */
+    /** The cluster's sort order, which differs from that of {@link String} for characters above U+FFFF. */
     static final Comparator<String> ORDER = Comparator.comparing(name -> name.getBytes(UTF_8), Arrays::compareUnsigned);
 
     private Names() {}
@@ -38,7 +38,7 @@ final class Names {
             throw new IllegalArgumentException(
                     what + " must be at most " + maxBytes + " bytes long, not " + bytes.length);
         }
-        // The encoder replaces half a surrogate pair by '?', which would make two names equal.
+        // The encoder replaces an unpaired surrogate with '?', which could make two different names equal.
         if (!new String(bytes, UTF_8).equals(text)) {
             throw new IllegalArgumentException(what + " must be valid Unicode, but has an unpaired surrogate");
         }

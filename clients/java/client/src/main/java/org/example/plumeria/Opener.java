@@ -16,11 +16,11 @@ import org.example.plumeria.wire.Connection;
 import org.jspecify.annotations.Nullable;
 
 /**
- * Asks members for one new session, possibly several at a time. It sends the same nonce to each, so that a lost answer
- * opens no second session.
+ * Requests one new session, possibly from several members at a time. Each gets the same nonce, so that a lost answer
+ * cannot lead to a second session.
  */
 final class Opener {
-    /** A nonce, and the lease from its first transmission (L3). */
+    /** A nonce, and the lease measured from when it was first sent (L3). */
     private record Opening(BigInteger nonce, Lease lease) {}
 
     private record Sent(Opening opening, Call<Opened> call, long id) {
@@ -31,13 +31,15 @@ final class Opener {
 
     private final Clerk clerk;
     private final Settings settings;
-    /** The greatest token before the search. A late attempt must not compare the new session with its own tokens. */
+    /**
+     * The highest token seen before the search. A late attempt must not compare the new session with its own tokens.
+     */
     private final long seen;
-    /** The requests that were sent with a hello, until a greeting takes them. */
+    /** Requests that were sent along with a hello, kept until a greeting picks them up. */
     private final Map<Connection, Sent> early = new ConcurrentHashMap<>();
 
     private @Nullable Opening opening;
-    /** Why the client has refused its last new session, or null. */
+    /** Why the client rejected its last new session, or null. */
     private volatile @Nullable String regression;
 
     /** Call it in a step. */
@@ -49,13 +51,13 @@ final class Opener {
 
     /** Returns a new session, which its first link attaches. */
     Session open(Connection connection) throws IOException {
-        // Each attempt raises the cluster's counter, so attempts without a caller would soon hide the loss.
+        // Each attempt increments the cluster's counter, so retrying without a caller would soon mask the data loss.
         String refused = regression;
         if (refused != null && !clerk.get(this::hasCaller)) {
             throw new IOException(refused);
         }
         Sent sent = early.remove(connection);
-        // Any other call on the connection has skipped the early answer.
+        // Any other call on the connection will have skipped past the early answer.
         if (sent == null || !connection.isLatestCall(sent.id)) {
             sent = prepare(connection);
             connection.write(sent.frame());
@@ -71,8 +73,8 @@ final class Opener {
     }
 
     /**
-     * Returns the request for a session, so that it can be sent without waiting for the welcome. A client that has a
-     * cluster must see the welcome first, so that it opens no session in another one (C4).
+     * Returns the session request, so that it can be sent without waiting for the welcome. A client that is already
+     * tied to a cluster must see the welcome first, to avoid opening a session in a different one (C4).
      */
     byte[] earlyFrames(Connection connection) {
         if (!clerk.keeper.route.cluster.equals(Connection.NO_CLUSTER)) {
@@ -103,7 +105,7 @@ final class Opener {
                 || clerk.queries.size() > 0;
     }
 
-    /** Takes a new nonce when half of the lease has passed. */
+    /** Switches to a new nonce once half the lease has passed. */
     private synchronized Opening nextOpening() {
         if (opening == null || Clerk.mono() - opening.lease.startMono() > opening.lease.length() / 2) {
             opening = new Opening(
@@ -134,7 +136,9 @@ final class Opener {
         throw new IOException(reason);
     }
 
-    /** The JDK asks a name server for the host's own name, which can take seconds. Linux has it in a file. */
+    /**
+     * The JDK looks up the local host name through DNS, which can take seconds. On Linux, it can be read from a file.
+     */
     private static String hostName() {
         try {
             Path file = Path.of("/proc/sys/kernel/hostname");

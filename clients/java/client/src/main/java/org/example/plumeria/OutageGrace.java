@@ -7,16 +7,16 @@ import java.util.concurrent.atomic.AtomicLong;
 import org.jspecify.annotations.Nullable;
 
 /**
- * The outage grace of one hold (C14). Times are in ns.
+ * The grace period of one hold (C14). Times are in ns.
  *
  * <p>Invariants:
  *
  * <ul>
- *   <li>A suspended hold is invalid, but still counts as a user. So the client does not release its grant.
- *   <li>It is valid again only in the step of an answered renewal whose lease is in force, after the notices of that
- *       answer. The session and the grant have then never ended.
+ *   <li>A suspended hold is invalid but still counts as a user, so the client does not release its grant.
+ *   <li>It only becomes valid again in the step that handles a renewal whose lease is still valid, after the notices in
+ *       that answer have been applied. This proves that the session and the grant never ended.
  *   <li>A loss is final, and takes precedence over a suspension.
- *   <li>No thread waits for the end of a suspension inside a fenced transaction.
+ *   <li>No thread waits out a suspension inside a fenced transaction.
  * </ul>
  */
 final class OutageGrace {
@@ -29,11 +29,11 @@ final class OutageGrace {
     private static final String UNCONFIRMED =
             "it was released while it was suspended by an outage, so the work may not have been protected; next time, call confirm() before releasing it";
 
-    /** Whether the program has seen the hold suspended, and has not confirmed it since. */
+    /** Whether the application has seen the hold suspended, and has not confirmed it since. */
     volatile boolean wasSeenInvalid;
-    /** Number of times that the program has confirmed the hold after it had seen it suspended. */
+    /** How many times the application has confirmed the hold after seeing it suspended. */
     final AtomicLong confirmations = new AtomicLong();
-    /** The text for {@link Loss#LEASE_ENDED}. */
+    /** The message for {@link Loss#LEASE_ENDED}. */
     volatile String cause = OVER;
 
     private final HoldState hold;
@@ -41,7 +41,7 @@ final class OutageGrace {
     private final long length;
     /** Completes when the hold is valid again or lost. Null unless it is suspended. */
     private volatile @Nullable Promise<Boolean> suspension;
-    /** End of the grace period, by the monotonic clock and by the wall-clock time. The earlier one counts. */
+    /** End of the grace period on the monotonic clock and on the wall clock. Whichever comes first applies. */
     private long endMono;
 
     private long endWall;
@@ -62,7 +62,7 @@ final class OutageGrace {
         return suspension != null;
     }
 
-    /** The grace period counts from the end of the lease, which can be long ago after a pause of the JVM. */
+    /** The grace period starts when the lease ran out, which may be long ago if the JVM was paused. */
     void suspend(long sinceLeaseEnd) {
         suspension = new Promise<>();
         endWall = clerk.wall + length - sinceLeaseEnd;
@@ -86,9 +86,9 @@ final class OutageGrace {
         return clerk.now >= endMono;
     }
 
-    /** Makes the suspended holds valid again, unless their time is over. */
+    /** Makes the suspended holds valid again, unless their time has run out. */
     static void resumeAll(Clerk clerk) {
-        // The losses come first, because they spend the grants that other holds share.
+        // Apply losses first, because they mark grants as spent that other holds may share.
         clerk.holds().forEach(HoldState::updatedLoss);
         int count = 0;
         for (HoldState hold : clerk.holds()) {
@@ -118,7 +118,9 @@ final class OutageGrace {
         }
     }
 
-    /** Waits outside a step until the hold is valid. Only a call of the program makes up for an invalid read. */
+    /**
+     * Waits outside a step until the hold is valid. Only a call by the application makes up for having seen it invalid.
+     */
     void confirm(boolean isOfProgram, long timeout) throws InterruptedException {
         long began = Clerk.mono();
         while (!hold.isValid() || wasSeenInvalid) {
@@ -147,7 +149,7 @@ final class OutageGrace {
         return LockLostException.inOutage(hold.name, INCOMPLETE);
     }
 
-    /** Records that the work has succeeded. If it returns a suspension, wait for its end and call this again. */
+    /** Records that the work succeeded. If this returns a suspension, wait for it to end and call this again. */
     Optional<Promise<Boolean>> tryFinish() {
         return clerk.getOrClose(() -> {
             if (hold.updatedLoss() != null || wasSeenInvalid) {
@@ -158,7 +160,7 @@ final class OutageGrace {
         });
     }
 
-    /** Waits until the release can report the result of the work. An interrupt ends the wait, and stays set. */
+    /** Waits until the release can report the work's result. An interrupt ends the wait, and the flag stays set. */
     void finish() {
         try {
             for (var wait = tryFinish(); wait.isPresent() && !FenceAttempts.isInTransaction(); wait = tryFinish()) {
@@ -169,7 +171,7 @@ final class OutageGrace {
         }
     }
 
-    /** Ends a hold as lost if it is released without a confirmation. Other shared users can still join its grants. */
+    /** Marks a hold as lost if it is released without being confirmed. Other shared users can still join its grants. */
     void onRelease() {
         if (isSuspended() || wasSeenInvalid) {
             cause = wasSeenInvalid ? INCOMPLETE : UNCONFIRMED;

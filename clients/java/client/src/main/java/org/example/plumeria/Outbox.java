@@ -13,13 +13,13 @@ import org.example.plumeria.wire.Command;
 import org.example.plumeria.wire.Outcome;
 import org.jspecify.annotations.Nullable;
 
-/** The requests of a session. Each keeps its number until it has an outcome, so the cluster executes it once (L20). */
+/** A session's requests. Each keeps its number until it has an outcome, so the cluster executes it only once (L20). */
 final class Outbox {
     private static final int SUBMISSION_MAX = 256;
-    /** Numbers must be below the floor plus this. */
+    /** Request numbers must be less than this far above the floor. */
     private static final int WINDOW = 4096;
 
-    /** Shares of a submission, so that no kind of request starves under load. */
+    /** Each kind of request gets a share of a submission, so that none starves under load. */
     private static final int FREEING_SHARE = 192;
 
     private static final int REPEATING_SHARE = 48;
@@ -27,7 +27,7 @@ final class Outbox {
     /** The kind of request that is due. */
     enum Due {
         NONE,
-        /** A release or cancel. It goes first. */
+        /** A release or cancel, which is sent first. */
         FREEING,
         REPEATING,
         ASKING
@@ -43,7 +43,7 @@ final class Outbox {
     interface Handler {
         void onOutcome(long number, Outcome outcome);
 
-        /** Returns the request to send in place of a repetition. */
+        /** Returns the request to send when this one is retried. */
         default Entry repeat(Entry entry, Outbox outbox) {
             return entry;
         }
@@ -61,9 +61,9 @@ final class Outbox {
     }
 
     private final Map<Due, SequencedSet<Requester>> due = new EnumMap<>(Due.class);
-    /** Requests whose submission was refused, or whose connection has ended. */
+    /** Requests whose submission was rejected, or whose connection was closed. */
     final Queue<Entry> again = new ArrayDeque<>();
-    /** Numbered requests from the floor on. */
+    /** The numbered requests, starting at the floor. */
     private final Queue<Entry> window = new ArrayDeque<>();
 
     private long last;
@@ -87,7 +87,7 @@ final class Outbox {
 
     void onOutcome(Entry entry, Outcome outcome) {
         if (outcome.kind() == Outcome.Kind.LIMIT_REACHED && entry.request.command().onlyFrees) {
-            // A full cluster has a small window. The request holds the floor, so the window reaches it.
+            // A full cluster has a small window, but the floor cannot pass this request, so the window will reach it.
             again.add(entry);
         } else {
             entry.isAnswered = true;
@@ -109,7 +109,7 @@ final class Outbox {
         return last + 1 - window.size();
     }
 
-    /** Returns the requests of the next submission. */
+    /** Returns the requests for the next submission. */
     @SuppressWarnings("MixedMutabilityReturnType") // Nobody changes an empty batch.
     List<Entry> take() {
         if (again.isEmpty() && !hasDue()) {

@@ -1,62 +1,73 @@
 package org.example.plumeria;
 
-/** The measurements from which timeouts follow, in ns. spec/pacing.txt has the traces that all three clients follow. */
+/**
+ * The measurements from which timeouts are derived, in ns. spec/pacing.txt contains the traces that all three clients
+ * follow.
+ */
 final class Pace {
-    /** Longest interval between the renewals of a session that waits. They show whether a notice was lost. */
+    /** Maximum renewal interval for a waiting session. Renewals reveal whether a notice was lost. */
     private static final long WAITING_RENEWAL = 3 * Clerk.SECOND;
-    /** A session that is this old opens its spare connections, unless a fifth of its lease is shorter. */
+    /** A session opens its spare connections at this age, or after a fifth of its lease if that is sooner. */
     private static final long FIRST_UPKEEP_MAX = 3 * Clerk.SECOND;
-    /** The same after a reconnect. The members are busy then, and list a failed primary as in sync for 10 s more. */
+    /**
+     * The same delay after a reconnect, when the members are busy and list a failed primary as in sync for another 10
+     * s.
+     */
     private static final long UPKEEP_AFTER_RECONNECT = 15 * Clerk.SECOND;
-    /** They follow after a random delay of at most this multiple of the announced spread. */
+    /** Spare connections are further delayed by a random time of up to this multiple of the announced spread. */
     private static final int SPARE_DELAY_FACTOR = 8;
-    /** Interval of the status calls on all connections. It is below the usual idle timeouts of load balancers. */
+    /** Interval between status calls on every connection, chosen to be below typical load balancer idle timeouts. */
     static final long UPKEEP_INTERVAL = 30 * Clerk.SECOND;
-    /** Longest pause between two attempts to open the missing spare connections. */
+    /** Maximum pause between attempts to open the missing spare connections. */
     private static final long FILL_PAUSE_MAX = 3600 * Clerk.SECOND;
-    /** Dials for each missing member in the first attempt, if the addresses may lead to any member. */
+    /** Number of dials per missing member in the first attempt, if the addresses may lead to any member. */
     private static final int BLIND_DIALS_MAX = 8;
-    /** While the lease is valid, a search dials a possible load balancer at least this often in one lease. */
+    /** While the lease is valid, a search dials a possible load balancer at least this many times per lease. */
     private static final int REDIALS_IN_LEASE = 15;
-    /** Without a session, a connection postpones dials for half of the default lease, whichever one the client wants. */
+    /**
+     * Without a session, a connection postpones dials for half the default lease, regardless of the configured lease.
+     */
     private static final long DIAL_POSTPONEMENT_WITHOUT_SESSION = 7500 * Clerk.MS;
-    /** Longest wait for a welcome, unless half of the lease is shorter. A firewall may have dropped the connection. */
+    /** How long to wait for a welcome, capped at half the lease, since a firewall may have dropped the connection. */
     private static final long WELCOME_MAX = 10 * Clerk.SECOND;
-    /** Time for an answer that may come late. A quiet cluster needs less to replace a silent primary. */
+    /** Timeout for an answer that may be late. A lightly loaded cluster replaces a silent primary in less time. */
     static final long LATE_ANSWER_TIMEOUT = 500 * Clerk.MS;
-    /** The client suspects a member whose answer has been due for this many usual answer times, or for the minimum. */
+    /**
+     * The client suspects a member once an answer has been due for this multiple of the usual response time, or for the
+     * minimum timeout.
+     */
     private static final int SUSPICION_FACTOR = 4;
 
     private static final long SUSPICION_TIMEOUT_MIN = 100 * Clerk.MS;
-    /** Each answer has a weight of one divided by this number in the usual answer time. */
+    /** The weight of each answer in the average response time is the reciprocal of this number. */
     private static final int AVERAGED_ANSWERS = 8;
-    /** A longer wait counts only as this long. Otherwise one stall would delay the next failover by seconds. */
+    /** Longer waits are capped at this value, or a single stall would delay the next failover by seconds. */
     private static final long USUAL_ANSWER_MAX = Clerk.SECOND;
-    /** Longest further wait for that answer before a search begins, apart from the spread. */
+    /** Maximum extra wait for that answer before a search starts, not counting the spread. */
     private static final long SEARCH_DELAY_MAX = 100 * Clerk.MS;
-    /** Pause before a search tries again. It doubles each time, up to a second. */
+    /** Initial pause before a search retries. It doubles each time, up to a second. */
     private static final long RETRY_PAUSE_MIN = 25 * Clerk.MS;
-    /** Shortest time without an answer after which a client that waits or caches sends a probe. */
+    /** Minimum time without an answer before a client that is waiting for or caching a lock sends a probe. */
     private static final long PROBE_MIN = 250 * Clerk.MS;
-    /** Connections for which a primary announces a spread of 1 ms. */
+    /** Number of connections per 1 ms of spread that a primary announces. */
     private static final int CONNECTIONS_PER_MS = 6;
 
     private static final int TLS_CONNECTIONS_PER_MS = 2;
 
     private final long lease;
-    /** Longest recent time that a primary took to answer a keep-alive. */
+    /** The primary's slowest recent response to a keep-alive. */
     private long answerTime;
-    /** Moving average of the time that submissions take at the current member. */
+    /** Moving average of the current member's response time for submissions. */
     private long usualAnswer;
     /** The same for status calls, which need no commit. */
     private long usualStatus;
-    /** Time that a member needs to take over all clients (L32). */
+    /** How long a member needs to take over all clients (L32). */
     private long announced;
-    /** The same, cut to a fifth of the lease. */
+    /** The same time, capped at a fifth of the lease. */
     long spread;
     /** Duration of the last successful dial. */
     private long lastDial;
-    /** Tests add this time to each timeout, so that a slow host does not look like an outage. */
+    /** Tests add this to every timeout, so that a slow host does not look like an outage. */
     long extraTimeout;
 
     Pace(long lease) {
@@ -68,14 +79,14 @@ final class Pace {
         return Math.max(least, Math.min(2 * answerTime, lease)) + spread + extraTimeout;
     }
 
-    /** The primary answers a keep-alive with its next tick. */
+    /** The primary answers a keep-alive on its next tick. */
     long primaryTick() {
         return Math.clamp(lease / 20, 50 * Clerk.MS, Clerk.SECOND);
     }
 
     /**
-     * Time without any answer after which the client looks for another connection. Slow answers raise it to at most a
-     * third of the lease, because the client must still have time to reconnect after a long pause of the cluster.
+     * How long the client goes without any answer before looking for another connection. Slow answers raise this to at
+     * most a third of the lease, because the client must still have time to reconnect after a long cluster pause.
      */
     long silenceTimeout() {
         long least = Math.max(Math.min(lease / 5, Clerk.ANSWER_WAIT), 2 * primaryTick() + 100 * Clerk.MS);
@@ -112,24 +123,27 @@ final class Pace {
         return jitter(SEARCH_DELAY_MAX, lot);
     }
 
-    /** The pause after this many rejections or rounds. A session must find the primary within its lease. */
+    /** The pause after this many rejections or rounds. A session must find the primary before its lease expires. */
     long retryPause(int count, double lot, boolean hasSession) {
         long limit = hasSession ? Math.min(lease / 10, Clerk.SECOND) : Clerk.SECOND;
         return jitter(doubled(RETRY_PAUSE_MIN, count - 1, limit), lot);
     }
 
-    /** Half of this time, and a part of the other half and of the spread. The lot is a random number from 0 to 1. */
+    /**
+     * Returns half the time, plus a fraction of the other half and of the spread. The lot is that fraction, a random
+     * number from 0 to 1.
+     */
     private long jitter(long time, double lot) {
         long half = time / 2;
         return half + (long) (lot * (half + spread));
     }
 
-    /** Time after a reconnect in which the members are busy with all clients that return. */
+    /** How long after a reconnect the members are busy with all the other reconnecting clients. */
     long quietTime() {
         return LATE_ANSWER_TIMEOUT + 2 * spread;
     }
 
-    /** Time without an answer before a probe: 1 ms for each connection of the primary. */
+    /** Time without an answer before a probe is sent: 1 ms for each connection to the primary. */
     long probeInterval(boolean hasTls) {
         return Math.max(PROBE_MIN, announced * (hasTls ? TLS_CONNECTIONS_PER_MS : CONNECTIONS_PER_MS));
     }
@@ -140,8 +154,8 @@ final class Pace {
     }
 
     /**
-     * A fraction of the lease, so that dead hosts do not use it up. A slow network needs a timeout that doubles after
-     * each round of dials that time out. At most one address in a round gets it, each in turn.
+     * A fraction of the lease, so that dead hosts cannot use it all up. To cope with slow networks, the timeout doubles
+     * after each round of dials that time out. At most one address per round gets the longer timeout, in rotation.
      */
     long dialTimeout(int addresses, int silences) {
         int doublings = (silences + 1) % (addresses + 1) == 0 ? silences / addresses : 0;
@@ -158,8 +172,9 @@ final class Pace {
     }
 
     /**
-     * Time for which a connection can postpone dials while a lease is at risk. With less, clients dial a new primary that
-     * is only short of CPU time. With more, too little of the lease is left to replace a lost connection.
+     * How long a connection can postpone dials while a lease is at risk. Any shorter, and clients would dial a new
+     * primary that is merely short of CPU time. Any longer, and too little of the lease would be left to replace a lost
+     * connection.
      */
     long dialPostponement() {
         return Math.min(lease / 5, Clerk.ANSWER_WAIT) + spread;
@@ -171,20 +186,20 @@ final class Pace {
     }
 
     /**
-     * Time between two dials of a possible load balancer. It can choose a member that hangs several times in a row, so
-     * many dials must fit into the rest of the lease, even if the spread is long.
+     * Interval between dials to a possible load balancer. It may pick a hung member several times in a row, so many
+     * dials must fit into the rest of the lease, even if the spread is long.
      */
     long redialInterval() {
         return Math.min(lease / REDIALS_IN_LEASE, Clerk.SECOND);
     }
 
-    /** Age of a link at which the client opens its spare connections. A short job has ended by then. */
+    /** How old a link must be before the client opens its spare connections. A short job will have finished by then. */
     long firstUpkeep(boolean isReconnect, double lot) {
         long least = isReconnect ? UPKEEP_AFTER_RECONNECT : Math.min(lease / 5, FIRST_UPKEEP_MAX);
         return least + (long) (lot * SPARE_DELAY_FACTOR * (double) announced);
     }
 
-    /** The pause after this many attempts in one view that have left a member without a spare connection. */
+    /** The pause after this many attempts in one view have left a member without a spare connection. */
     static long fillPause(int failures) {
         return doubled(UPKEEP_INTERVAL, 2 * (failures - 1), FILL_PAUSE_MAX);
     }
@@ -194,7 +209,7 @@ final class Pace {
         return Math.max(1, BLIND_DIALS_MAX >> Math.min(failures, Integer.SIZE - 1));
     }
 
-    /** The times shrink slowly, because a new primary has few connections at first. */
+    /** The measurements decay slowly, because a new primary has few connections at first. */
     void onRenewed(long took, long spreadMs) {
         answerTime = Math.max(took, answerTime / 4 * 3);
         announced = Math.max(spreadMs * Clerk.MS, announced / 4 * 3);

@@ -7,20 +7,23 @@ import java.util.Map;
 import java.util.Set;
 
 /**
- * The tries that have no result yet. Each fails as soon as its own client gives out a conflicting hold, however briefly
- * the winner keeps it. Otherwise simultaneous tries would win in turn, and a double click would do its work twice.
+ * The try-acquires that are still pending. Each fails as soon as its own client hands out a conflicting hold, however
+ * briefly the winner keeps it. Otherwise, simultaneous try-acquires would succeed one after another, and a double click
+ * would do its work twice.
  */
 final class PendingTries {
     sealed interface Demand {}
 
     record OfLock(Mode mode) implements Demand {}
 
-    /** The room is the total weight of other permits beside which the permit still fits. */
+    /** The room is the maximum total weight of other permits that still leaves space for this one. */
     record OfPermit(long room) implements Demand {}
 
     record Target(String name, Demand demand) {}
 
-    /** Grouped by name and demand, so that a winner visits only the tries that it conflicts with. No group is empty. */
+    /**
+     * Grouped by name and demand, so that a winner only visits the try-acquires it conflicts with. No group is empty.
+     */
     private final Map<String, Map<Demand, Set<Waiter<?>>>> tries = new HashMap<>();
     /** Total weight of each semaphore's valid permits. No value is 0. */
     private final Map<String, Long> taken = new HashMap<>();
@@ -70,7 +73,7 @@ final class PendingTries {
         }
     }
 
-    /** Spares a pending job unless the winner is a run, because its period could otherwise have no run. */
+    /** Leaves a pending job alone unless the winner is a run, because its period might otherwise go without a run. */
     private void failTriesOfLock(String name, Mode mode, boolean isWinnerARun) {
         for (Waiter<?> waiter : of(name, new OfLock(mode))) {
             if (isWinnerARun || !waiter.isForRun) {
@@ -79,7 +82,7 @@ final class PendingTries {
         }
     }
 
-    /** Ends the tries that do not fit beside the client's valid permits. */
+    /** Fails the try-acquires that do not fit alongside the client's valid permits. */
     private void failTriesOfSemaphore(String name) {
         long weight = taken.getOrDefault(name, 0L);
         for (Demand demand : List.copyOf(tries.getOrDefault(name, Map.of()).keySet())) {

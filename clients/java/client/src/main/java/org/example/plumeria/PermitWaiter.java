@@ -12,7 +12,10 @@ import org.example.plumeria.wire.Notice;
 import org.example.plumeria.wire.Outcome;
 import org.jspecify.annotations.Nullable;
 
-/** One permit, from the wait until the primary has confirmed its release. It has at most one unanswered request. */
+/**
+ * Tracks one permit from the start of the wait until the primary confirms its release. It has at most one unanswered
+ * request.
+ */
 final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, WaitCheck.Acquire {
     private final Semaphore semaphore;
     /** See {@link Clerk#permitLines}. */
@@ -23,7 +26,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
     private long token;
     private int slot;
     private boolean isStale;
-    /** The acquire must be released. Unless the wait is over, a new one follows. */
+    /** Whether the acquire must be released. If the caller is still waiting, a new acquire follows. */
     private boolean mustRelease;
 
     private boolean isHeld;
@@ -57,7 +60,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
         clerk.permitLines.computeIfAbsent(name, _ -> new LinkedHashSet<>()).add(this);
     }
 
-    /** Also starts the tries that have no release ahead of them any more. */
+    /** Also starts the try-acquires that no longer have a release ahead of them. */
     private void leaveLine() {
         if (!isInLine) {
             return;
@@ -87,7 +90,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
         return List.of(new PendingTries.Target(name, new PendingTries.OfPermit(semaphore.limit - semaphore.weight)));
     }
 
-    /** Records whether the application has this permit, and has neither released nor lost it. */
+    /** Records whether the application holds this permit, and has neither released nor lost it. */
     void setHeld(boolean held) {
         if (held != isHeld) {
             isHeld = held;
@@ -180,7 +183,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
                 fail(new InUseException(name));
             }
             case LIMIT_REACHED, DENIED -> fail(RefusedException.of(name, outcome));
-            // An operator took the permit before the client learned of its grant.
+            // An operator took the permit away before the client learned that it was granted.
             default -> mustRelease = true;
         }
         settle();

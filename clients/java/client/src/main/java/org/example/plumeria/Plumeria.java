@@ -260,7 +260,7 @@ public final class Plumeria implements AutoCloseable {
         while (true) {
             Call<PermitsPage> call = Call.listPermits(name, rows.isEmpty() ? null : rows.getLast());
             PermitsPage page = awaitAnswer(name, query(name, call, false), clerk.get(clerk::answerTimeout));
-            // The permits of longer names follow.
+            // The page continues with the permits of longer names.
             List<PermitRow> own =
                     page.rows().stream().filter(row -> row.name().equals(name)).toList();
             rows.addAll(own);

@@ -16,24 +16,24 @@ import org.example.plumeria.wire.MemberSet;
  * <p>Invariants:
  *
  * <ul>
- *   <li>A member has at most one spare connection, and that has at most one unanswered call.
- *   <li>No connection is closed because an answer is late, since a new handshake would only add to the load of a slow
- *       member (L32).
- *   <li>Only a dial or a call occupies a thread. The end of an idle connection therefore shows at its next call.
+ *   <li>There is at most one spare connection per member, and at most one unanswered call per spare connection.
+ *   <li>A connection is never closed because an answer is late, since a new handshake would only add to a slow member's
+ *       load (L32).
+ *   <li>Only dials and calls occupy a thread, so a broken idle connection is not noticed until its next call.
  *   <li>A cancelled dial or a closed connection reports no result.
  * </ul>
  */
 final class Pool {
-    /** Runs outside a step, and returns at the latest when its connection ends. */
+    /** Runs outside a step, and returns no later than when its connection closes. */
     interface Work<T> {
         T run() throws IOException;
     }
 
     final List<Spare> spares = new ArrayList<>();
-    /** The running dials, the oldest first. */
+    /** The dials in progress, oldest first. */
     final List<Dial> dials = new ArrayList<>();
 
-    /** Only tests replace it. */
+    /** Only replaced in tests. */
     Descriptors descriptors = Descriptors.OF_PROCESS;
 
     private final Clerk clerk;
@@ -42,7 +42,7 @@ final class Pool {
         this.clerk = clerk;
     }
 
-    /** Starts a dial whose result goes to the keeper. The timeout limits the TCP connect. */
+    /** Starts a dial whose result goes to the keeper. The timeout applies to the TCP connect. */
     Dial dial(Endpoint endpoint, MemberSet wanted, long timeout) {
         return start(new Dial(endpoint, wanted), timeout);
     }
@@ -55,7 +55,7 @@ final class Pool {
                 () -> dial.run(clerk.settings.tls(), timeout, welcomeTimeout),
                 connection -> {
                     if (dials.remove(dial)) {
-                        // A late welcome measures the member's queue, not the network.
+                        // A late welcome reflects the member's queue, not the network.
                         clerk.pace.onDialled(Math.min(clerk.now - began, timeout));
                         clerk.keeper.onWelcome(dial, connection);
                     }
@@ -69,7 +69,7 @@ final class Pool {
         return dial;
     }
 
-    /** Uses an idle connection. If the work throws, the connection is closed, and the keeper learns why. */
+    /** Runs work on an idle connection. If the work throws, the connection is closed and the keeper is told why. */
     <T> void call(Spare spare, Work<T> work, Consumer<T> onResult) {
         spare.asked = clerk.now;
         inBackground(
@@ -96,7 +96,7 @@ final class Pool {
             } catch (IOException e) {
                 report = () -> onFailure.accept(e);
             } catch (RuntimeException | Error e) {
-                // Outside a step, a lack of memory damages only the connection.
+                // Outside a step, running out of memory only affects the connection.
                 report = () -> onFailure.accept(new IOException("an internal error occurred in the client: " + e, e));
             }
             clerk.keeper.onEvent(report);
@@ -130,7 +130,7 @@ final class Pool {
         }
     }
 
-    /** Closes as many of these connections as the process has descriptors too many. */
+    /** Closes as many of these connections as needed to bring the process within its descriptor budget. */
     void offerDescriptors(Predicate<Spare> isOffered) {
         for (Spare spare : List.copyOf(spares)) {
             if (isOffered.test(spare) && descriptors.giveBack()) {

@@ -12,10 +12,12 @@ import java.util.concurrent.TimeUnit;
 import org.jspecify.annotations.Nullable;
 
 /**
- * A result that the clerk provides later. It changes only under the clerk's mutex, and threads wait for it outside.
+ * A result that the clerk provides later. It only changes under the clerk's mutex, but threads wait for it without
+ * holding the mutex.
  *
- * <p>A {@code CompletableFuture} does not fit. In a fork-join pool, its wait runs other tasks on the waiting thread,
- * which then seem to own that thread's locks. It also hides the errors of its actions.
+ * <p>A {@code CompletableFuture} is unsuitable here. In a fork-join pool, waiting on one runs other tasks on the
+ * waiting thread, and those tasks then appear to own that thread's locks. It also swallows errors thrown by its
+ * actions.
  */
 final class Promise<T> {
     private final CountDownLatch done = new CountDownLatch(1);
@@ -32,7 +34,7 @@ final class Promise<T> {
         return failure;
     }
 
-    /** The first result counts. */
+    /** The first result wins. */
     void complete(T result) {
         finish(result, null);
     }
@@ -47,7 +49,7 @@ final class Promise<T> {
         }
     }
 
-    /** If an error interrupts this method, the next call does the rest. */
+    /** If an error interrupts this method, the next call finishes the job. */
     private void finish(@Nullable T result, @Nullable RuntimeException cause) {
         Headroom.require(Headroom.WAKE_FRAMES);
         if (!isDone()) {
@@ -61,7 +63,7 @@ final class Promise<T> {
         }
     }
 
-    /** The action runs under the clerk's mutex, so it must not be code of the program. */
+    /** The action runs under the clerk's mutex, so it must not be application code. */
     void onDone(Runnable action) {
         if (isDone()) {
             action.run();
@@ -77,10 +79,10 @@ final class Promise<T> {
         onDone(() -> other.actions.remove(action));
     }
 
-    /** Waits at most for this time in ns, and returns whether the promise is done. */
+    /** Waits up to the given time in ns, and returns whether the promise is done. */
     boolean await(long time) throws InterruptedException {
         ForkJoinPool pool = ForkJoinTask.getPool();
-        // A short wait needs no spare thread. A terminating pool can report an interrupt at each attempt.
+        // A short wait needs no spare thread, and a terminating pool may report an interrupt on every attempt.
         if (pool == null || time <= Clerk.SECOND || pool.isTerminating()) {
             return awaitLatch(time);
         }
@@ -96,7 +98,7 @@ final class Promise<T> {
         return isDone() || done.await(time, TimeUnit.NANOSECONDS);
     }
 
-    /** Lets a fork-join pool start a spare thread, because the holder of a lock may need that pool to finish. */
+    /** Lets a fork-join pool start a spare thread, because the lock holder may need that pool to finish its work. */
     private final class PoolWait implements ForkJoinPool.ManagedBlocker {
         private final long time;
 
@@ -116,7 +118,7 @@ final class Promise<T> {
         }
     }
 
-    /** Like {@link #await}, but an interrupt only sets the thread's status. */
+    /** Like {@link #await}, but an interrupt only sets the thread's interrupt flag. */
     boolean awaitUninterruptibly(long time) {
         long began = System.nanoTime();
         boolean wasInterrupted = false;
@@ -135,7 +137,7 @@ final class Promise<T> {
         }
     }
 
-    /** Returns the value of a promise that is done, or throws its failure with the stack of the caller. */
+    /** Returns a completed promise's value, or throws its failure with the caller's stack trace. */
     T get() {
         RuntimeException cause = failure;
         if (cause != null) {

@@ -10,10 +10,12 @@ enum Purpose {
     SECTION,
     /** A critical section on any thread. */
     ASYNC_SECTION,
-    /** A critical section that is never nested. Its try does not wait for another client to give the lock back. */
+    /**
+     * A critical section that is never nested. Its try-acquire does not wait for another client to give the lock back.
+     */
     TASK;
 
-    /** Returns the calling thread if it runs the critical section that it requests. */
+    /** Returns the calling thread if that thread will run the requested critical section. */
     @Nullable
     Thread runner() {
         return this == SECTION || this == TASK ? Thread.currentThread() : null;

@@ -9,12 +9,12 @@ import java.util.function.Supplier;
 import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Refusal;
 
-/** Calls other than submissions and keep-alives. Each is repeated until a primary answers or the caller cancels it. */
+/** Calls other than submissions and keep-alives. Each is retried until a primary answers or the caller cancels it. */
 final class Queries {
-    /** Most fetches of changes that a member accepts on one connection. */
+    /** Maximum number of change fetches that a member accepts on one connection. */
     private static final int FETCHES_MAX = 16_384;
 
-    /** A member accepts 256 unanswered calls. Fetches of watches wait there, so they have a limit of their own. */
+    /** A member accepts 256 unanswered calls. Watch fetches wait on the member, so they have a separate limit. */
     private static final int SENT_MAX = 64;
 
     private final Clerk clerk;
@@ -26,12 +26,12 @@ final class Queries {
         this.clerk = clerk;
     }
 
-    /** Cancelling the promise frees the call's place in the member (C7). */
+    /** Cancelling the promise frees the call's slot on the member (C7). */
     <T> Promise<T> start(String name, Call<T> call, boolean isFetch) {
         return start(name, () -> call, isFetch);
     }
 
-    /** Makes the call each time that it is sent, when the client has a session. */
+    /** Builds the call anew each time it is sent, at which point the client has a session. */
     <T> Promise<T> start(String name, Supplier<Call<T>> call, boolean isFetch) {
         Query<T> query = new Query<>(name, call, isFetch);
         unsent.add(query);
@@ -40,12 +40,12 @@ final class Queries {
         return query.answer;
     }
 
-    /** Number of calls that are not answered yet. */
+    /** Number of unanswered calls. */
     int size() {
         return unsent.size() + sent.size();
     }
 
-    /** Whether a further fetch would have to wait for its turn. */
+    /** Whether another fetch would have to wait its turn. */
     boolean isFull() {
         return clerk.link != null && size() >= FETCHES_MAX;
     }
@@ -91,7 +91,7 @@ final class Queries {
         }
 
         private void onRefusal(Link link, Refusal refusal) {
-            // A fetch is repeated at a limit, because an earlier connection of its watch may still have the place.
+            // A fetch that hits a limit is retried, because the watch's earlier connection may still occupy the slot.
             if (refusal.isFinal() || (refusal.isLimit() && !isFetch)) {
                 answer.fail(RefusedException.of(name, refusal));
             } else {

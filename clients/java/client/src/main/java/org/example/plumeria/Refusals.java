@@ -4,13 +4,13 @@ import java.util.HashMap;
 import java.util.Map;
 
 /**
- * Slows down a loop that tries a busy lock without a pause. Every try asks the primary and the holder (L45), so such a
- * loop would cost both of them much CPU time.
+ * Throttles a loop that retries a busy lock without pausing. Every try-acquire queries the primary and the holder
+ * (L45), so such a loop would cost both of them a lot of CPU time.
  */
 final class Refusals {
-    /** A refusal that comes this soon after the previous one of its lock is returned this much later. */
+    /** A refusal that follows the previous one for the same lock within this time is delayed by this time. */
     static final long PAUSE = Clerk.MS;
-    /** Number of names at which all are forgotten. That only saves a loop one pause. */
+    /** All names are forgotten once there are this many, which at worst lets a loop skip one pause. */
     private static final int NAMES_MAX = 256;
 
     /** The monotonic time at which the latest refusal of each lock reached its caller, or will reach it. */

@@ -67,12 +67,15 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     final Clerk clerk;
     /** In ns, or 0 for none. */
     final long outageGrace;
-    /** Longest wait for a primary without a timeout, in ns. It changes only before the first use. */
+    /** How long a call without a timeout waits for a primary, in ns. Only modified before the request is first used. */
     long outageWait;
-    /** What the listener gets, or null if this is not an acquisition. It changes only before the first use. */
+    /**
+     * The kind reported to the listener, or null if this is not an acquisition. Only modified before the request is
+     * first used.
+     */
     Listener.@Nullable Kind kind = Listener.Kind.LOCK;
 
-    /** See {@link Warning#bits}. It changes only before the first use. */
+    /** See {@link Warning#bits}. Only modified before the request is first used. */
     int allowed;
 
     Request(Clerk clerk, long outageGrace) {
@@ -122,8 +125,8 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      * <p>A lock that another client has merely cached counts as free, and is handed over. If that client does not
      * respond, or other requests are queued first, the call gives up after about 0.1 s.
      *
-     * <p>The call also gives up as soon as this client gives out a conflicting hold, so only one of several
-     * simultaneous exclusive tries succeeds.
+     * <p>The call also gives up as soon as this client hands out a conflicting hold, so only one of several
+     * simultaneous exclusive try-acquires succeeds.
      *
      * @return the hold, or empty if the lock or semaphore is in use
      * @throws InterruptedException if the thread is interrupted
@@ -288,7 +291,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
         return runAsync(Builder.bounded("the timeout", timeout), work);
     }
 
-    /** The program never gets the stages that release the hold, so it cannot cancel them. */
+    /** The application never sees the stages that release the hold, so it cannot cancel them. */
     @SuppressWarnings("FutureReturnValueIgnored") // The actions pass all results on.
     private <R extends @Nullable Object> CompletableFuture<R> runAsync(
             @Nullable Duration timeout, Function<? super T, ? extends CompletionStage<R>> work) {
@@ -314,12 +317,12 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
             T hold, Function<? super T, ? extends CompletionStage<R>> work, CompletableFuture<R> result) {
         BiConsumer<@Nullable R, @Nullable Throwable> end = (value, failure) -> endWork(hold, value, failure, result);
         try {
-            // Only while the function runs is a call of this thread nested in the work.
+            // Calls on this thread only count as nested in the work while the function is running.
             clerk.step(() -> hold.state.runner = Thread.currentThread());
             CompletableFuture<R> stage = CompletableFuture.completedFuture(hold).thenCompose(work);
             clerk.step(() -> hold.state.runner = null);
             stage.whenCompleteAsync(end, clerk.callbacks);
-            // Another thread releases the hold, but a try that starts after the work must not fail because of it (L45).
+            // Another thread releases the hold, which must not fail a try-acquire that starts after the work (L45).
             stage.whenComplete((value, failure) -> hold.state.isUnused = true);
         } catch (Error e) {
             // The work may be running, and nothing would release its lock.
@@ -328,7 +331,10 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
         }
     }
 
-    /** Work that has succeeded under a suspended hold waits without a thread, unless the program cancels the result. */
+    /**
+     * Work that succeeded while the hold was suspended waits without using a thread, unless the application cancels the
+     * result.
+     */
     @SuppressWarnings("FutureReturnValueIgnored") // The action passes all results on.
     private <R extends @Nullable Object> void endWork(
             T hold, @Nullable R value, @Nullable Throwable failure, CompletableFuture<R> result) {
@@ -350,7 +356,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
         }
     }
 
-    /** Returns the first failure. As in a try statement, a failure of the work suppresses a loss. */
+    /** Returns the first failure. As in a try statement, an exception from the work suppresses a lock loss. */
     @SuppressWarnings("ReferenceEquality") // addSuppressed rejects only the same instance.
     private static @Nullable Throwable releaseAfter(Hold hold, @Nullable Throwable failure) {
         try {
@@ -369,7 +375,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
         return failure;
     }
 
-    /** Ends the call of an interrupted thread before it asks for anything. */
+    /** Fails the call before it requests anything if the thread has been interrupted. */
     void checkInterrupt() throws InterruptedException {
         Listener.Kind kind = this.kind;
         if (clerk.events.isOn && kind != null && Thread.currentThread().isInterrupted()) {
@@ -409,7 +415,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
         }
     }
 
-    /** An interrupt costs the waiter neither its place nor the thread's interrupt status. */
+    /** If interrupted, the waiter keeps its place in the queue and the thread keeps its interrupt flag. */
     T awaitUninterruptibly(@Nullable Duration timeout, Purpose purpose) {
         T cached = useCached(purpose);
         if (cached != null) {

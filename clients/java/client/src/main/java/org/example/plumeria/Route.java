@@ -21,15 +21,15 @@ import org.jspecify.annotations.Nullable;
 
 /** What the client knows about the members. */
 final class Route {
-    /** Most addresses that the client stores in addition to the configured ones. */
+    /** Maximum number of addresses that the client stores in addition to the configured ones. */
     private static final int MEMBERS_MAX = 16;
 
     private final List<Endpoint> configured;
 
-    /** Last failure of each member since the last success. */
+    /** Each member's most recent failure since the last success. */
     private final Map<Endpoint, IOException> failures = new ConcurrentHashMap<>();
 
-    /** The members that the last primary has reported, in the order of their ids. */
+    /** The members reported by the last primary, ordered by id. */
     Map<Long, Member> members = Map.of();
 
     /** The cluster of the first session, or its replacement (C4). */
@@ -65,7 +65,7 @@ final class Route {
         }
     }
 
-    /** The reported address of a member. A load balancer hides it. */
+    /** A member's reported address, which is hidden behind a load balancer. */
     Optional<Endpoint> addressOf(long member) {
         return Optional.ofNullable(members.get(member)).map(Member::endpoint);
     }
@@ -74,14 +74,14 @@ final class Route {
         return members.keySet().stream().flatMap(id -> addressOf(id).stream());
     }
 
-    /** The reported addresses let the client find the cluster after all configured members were replaced. */
+    /** The reported addresses let the client find the cluster even after all configured members have been replaced. */
     List<Endpoint> endpoints() {
         return Stream.concat(configured.stream(), reported().sorted(Comparator.comparing(Endpoint::toString)))
                 .distinct()
                 .toList();
     }
 
-    /** The order in which to try the addresses if a member fails. The next greater id usually becomes the primary. */
+    /** The order in which to try the addresses if a member fails. The next higher id usually becomes the primary. */
     List<Endpoint> endpointsAfter(@Nullable Connection left) {
         List<Endpoint> all = new ArrayList<>(endpoints());
         if (left == null) {
@@ -89,7 +89,7 @@ final class Route {
         }
         Collections.rotate(all, -(all.indexOf(left.endpoint) + 1));
         if (!isDirect(left)) {
-            // A client that has another address for this member may be unable to reach the reported ones.
+            // A client that uses a different address for this member may be unable to reach the reported ones.
             all.sort(Comparator.comparing(left.endpoint::equals).thenComparing(it -> !configured.contains(it)));
         } else if (members.size() > 1) {
             List<Long> ids = List.copyOf(members.keySet());
@@ -107,18 +107,18 @@ final class Route {
                 .toList();
     }
 
-    /** Whether the client has dialled this member's own address, and not a load balancer or an alias. */
+    /** Whether the client dialled this member's own address, rather than a load balancer or an alias. */
     boolean isDirect(Connection connection) {
         return addressOf(connection.member()).equals(Optional.of(connection.endpoint));
     }
 
-    /** Whether this connection has come through a forwarding port, where the members hide their addresses. */
+    /** Whether this connection came through a forwarding port, where the members hide their addresses. */
     boolean isForwarded(Connection connection) {
         Member member = members.get(connection.member());
         return member != null && member.endpoint() == null;
     }
 
-    /** Whether the client knows an address that is not one of this connection's member. */
+    /** Whether the client knows an address that does not belong to this connection's member. */
     boolean hasOtherAddress(Connection connection) {
         Endpoint own = addressOf(connection.member()).orElse(connection.endpoint);
         return endpoints().stream().anyMatch(other -> !other.equals(own) && !other.equals(connection.endpoint));
@@ -128,7 +128,7 @@ final class Route {
         return reported().findAny().isPresent();
     }
 
-    /** Whether a primary has named this address. */
+    /** Whether a primary has reported this address. */
     boolean isReported(Endpoint endpoint) {
         return reported().anyMatch(endpoint::equals);
     }
@@ -140,7 +140,7 @@ final class Route {
         failures.put(endpoint, failure);
     }
 
-    /** Records an attempt that has no result yet, unless the member has given an earlier answer. */
+    /** Records an attempt that is still pending, unless the member has already answered an earlier one. */
     void onUnfinished(Endpoint endpoint) {
         if (!failures.containsKey(endpoint)) {
             onFailure(endpoint, silence());
@@ -163,14 +163,16 @@ final class Route {
                 .collect(Collectors.joining("; "));
     }
 
-    /** Words that follow the failures if the client has never reached its cluster, and they show no other cause. */
+    /**
+     * Advice to append to the failures if the client has never reached its cluster and they point to no other cause.
+     */
     String remedy() {
         return !cluster.equals(Connection.NO_CLUSTER) || hasMetLimit() || hasFailedInTls() || allHaveRemedies()
                 ? ""
                 : "; check that the cluster is running, and that the endpoints (LOCK_ENDPOINTS) are correct";
     }
 
-    /** A failure that has its own remedy gives it after a semicolon. */
+    /** A failure that has its own remedy states it after a semicolon. */
     private boolean allHaveRemedies() {
         return !failures.isEmpty() && failures.values().stream().allMatch(Route::hasRemedy);
     }
@@ -183,7 +185,7 @@ final class Route {
         return failures.values().stream().anyMatch(last -> last instanceof Refusal refusal && refusal.isLimit());
     }
 
-    /** Whether the handshake with each configured member has failed because of TLS itself, and not of the network. */
+    /** Whether the handshake with every configured member failed because of TLS itself, rather than the network. */
     boolean allFailedInTls() {
         return configured.stream().map(failures::get).allMatch(Route::isOfTls);
     }
@@ -193,8 +195,8 @@ final class Route {
     }
 
     /**
-     * Words for the report of a lost lease if the last attempt at a member has failed in TLS. They follow the advice
-     * on the grace period, because the cause can also be an outage and one outdated endpoint.
+     * Text for the lost-lease message if the last attempt to reach a member failed with a TLS error. It follows the
+     * advice about the grace period, because the cause could also be an outage combined with one outdated endpoint.
      */
     Optional<String> lastRefusal() {
         return failures.entrySet().stream()

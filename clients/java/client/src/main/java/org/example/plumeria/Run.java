@@ -17,7 +17,7 @@ final class Run {
     private final long untilMs;
     private final long startedMs;
     private final boolean marksOnSuccess;
-    /** Whether the cluster waits for the outcome. */
+    /** Whether the cluster is still waiting for the outcome. */
     private final AtomicBoolean isOpen = new AtomicBoolean();
 
     private volatile boolean hasSucceeded;
@@ -41,14 +41,14 @@ final class Run {
                         "the primary neither began nor rejected the run; this is a bug, so please report it"));
         isOpen.set(true);
         Answers.Mark other = guard.checked(written).taken();
-        // After an outage, this answer can come before the renewal.
+        // After an outage, this answer can arrive before the renewal.
         if (other == null && guard.state.outage != null) {
             guard.state.confirm();
         }
         return other;
     }
 
-    /** Repeats the report until the guard is lost. Work that has ended under a valid guard stays a success. */
+    /** Retries the report until the guard is lost. Work that finished under a valid guard still counts as a success. */
     void succeed() throws InterruptedException {
         HoldState state = guard.state;
         if (state.outage != null && !hasSucceeded) {
@@ -63,21 +63,21 @@ final class Run {
         if (!marksOnSuccess) {
             report(RunOutcome.SUCCEEDED);
         } else if (!hasSucceeded && (!isOpen.getAndSet(false) || !guard.ask(end(RunOutcome.SUCCEEDED)))) {
-            // The run has another outcome already, or the cluster no longer stores it.
+            // The run already has a different outcome, or the cluster no longer stores it.
             guard.checked(guard.ask(Call.setMark(guard.nextWrite(), fromMs, untilMs, startedMs, false)));
         }
-        // The program can go on under a manual guard that is still valid.
+        // The application can continue under a manual guard that is still valid.
         if (!hasSucceeded && wasValid && (state.purpose != Purpose.MANUAL || !state.isValid())) {
             state.isFinished = true;
         }
         hasSucceeded = true;
     }
 
-    /** The first report counts. It only informs operators, so an outage or a refusal is no error. */
+    /** The first report wins. It is only for operators' information, so an outage or a rejection is not an error. */
     void report(RunOutcome outcome) {
         if (isOpen.getAndSet(false)) {
             Promise<Boolean> answer = clerk.get(() -> guard.query(end(outcome)));
-            // This wait ends before the lease. Otherwise it could cause a loss, which the release would report.
+            // Stop waiting before the lease runs out, or the wait could cause a loss that the release would report.
             answer.awaitUninterruptibly(clerk.get(() -> Math.min(clerk.answerTimeout(), clerk.leaseLeft() / 2)));
             try {
                 if (outcome == RunOutcome.SUCCEEDED) {

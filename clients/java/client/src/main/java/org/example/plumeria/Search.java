@@ -20,39 +20,42 @@ import org.example.plumeria.wire.MemberSet;
 import org.jspecify.annotations.Nullable;
 
 /**
- * One search for the primary. It makes its {@link Greeting} on all spare connections at once, and repeats it after each
- * rejection. {@link DialChoice} chooses the addresses to dial, and this class the times, which are monotonic:
+ * One search for the primary. It sends its {@link Greeting} on all spare connections at once, and retries after each
+ * rejection. {@link DialChoice} decides which addresses to dial, and this class decides when, in monotonic time:
  *
  * <ul>
- *   <li>Each dial, each welcome, and the first greetings have a <em>dial step</em>, in which no further dial begins. It
- *       ends early if its dial fails, its connection names a primary, or any member names a new one. Earlier dials
- *       continue.
+ *   <li>Each dial, each welcome, and the first greetings get a <em>dial step</em>, during which no other dial starts.
+ *       The step ends early if its dial fails, its connection reports a primary, or any member reports a new one.
+ *       Earlier dials continue.
  *   <li>A <em>round</em> dials each address at most once. If its last step ends early, a growing pause replaces the rest
  *       of that step.
  * </ul>
  */
 final class Search {
-    /** It waits for a dial or for a new connection. The first step has neither, and waits for all spare connections. */
+    /**
+     * A step waits for either a dial or a new connection. The first step has neither, and waits for all spare
+     * connections.
+     */
     private record DialStep(
             long began, @Nullable Dial dial, @Nullable Spare spare) {}
 
     final DialChoice choice;
-    /** No greeting and no dial begins before this time. */
+    /** No greeting or dial starts before this time. */
     long begins;
 
     private final Clerk clerk;
     private final Route route;
     private final Pool pool;
     private final Greeting greeting;
-    /** The cluster that each address has named in this round (C4). */
+    /** The cluster that each address has reported in this round (C4). */
     private final Map<Endpoint, UUID> welcomes = new HashMap<>();
 
     private int rounds;
     /** Number of dials that have timed out. */
     private int silences;
-    /** When the next round may begin, if the last dial was the last of this one. */
+    /** When the next round may start, if the latest dial completed this round. */
     private long nextRound;
-    /** No dial begins before this time. */
+    /** No dial starts before this time. */
     private long pauseEnd;
 
     private @Nullable DialStep step;
@@ -66,7 +69,7 @@ final class Search {
         greeting = new Greeting(clerk);
         if (left != null) {
             Lease lease = clerk.openSession().lease;
-            // The trouble has begun before the client noticed it, perhaps even on an earlier connection.
+            // The trouble started before the client noticed it, perhaps even on an earlier connection.
             long trouble = Math.min(clerk.now, Math.min(left.lateness.oldestCall(), lease.renewalDue()));
             choice.backstop = trouble + clerk.pace.dialPostponement();
         }
@@ -76,12 +79,12 @@ final class Search {
         }
     }
 
-    /** Begins no dial before this time. */
+    /** Postpones all dials until the given time. */
     void delayDials(long until) {
         pauseEnd = Math.max(pauseEnd, until);
     }
 
-    /** Does what is due, and returns when to call it again unless something happens. */
+    /** Does whatever is due, and returns when to call it again if nothing else happens. */
     long advance() {
         if (clerk.now < begins) {
             return begins;
@@ -97,7 +100,7 @@ final class Search {
         return nextDue();
     }
 
-    /** Follows the lease, which renewals on a late connection can still extend. */
+    /** Tracks the lease, which renewals on a late connection can still extend. */
     private void readLeaseEnd() {
         long left = clerk.session == null ? 0 : clerk.session.lease.left(clerk.now, clerk.wall);
         if (left > 0) {
@@ -122,7 +125,7 @@ final class Search {
 
     private void greetSpares() {
         for (Spare spare : pool.spares) {
-            // A second connection to a member that is only slow would take the session's notices away.
+            // A second connection to a member that is merely slow would divert the session's notices.
             if (choice.isLateMember(spare.member())) {
                 continue;
             }
@@ -132,7 +135,10 @@ final class Search {
         }
     }
 
-    /** The backstop ends a step, because old spares may have made the search skip a better address for it. */
+    /**
+     * The backstop ends a step, because old spare connections may have made the search skip a better address for that
+     * step.
+     */
     private long endOf(DialStep current) {
         boolean hasOldSpares = pool.spares.stream().anyMatch(spare -> spare.opened.isEmpty());
         if (hasOldSpares && current.began < choice.backstop) {
@@ -141,7 +147,7 @@ final class Search {
         return fullEndOf(current);
     }
 
-    /** A step is over once its dial has ended, or no connection for which it waits is left. */
+    /** A step is over once its dial has finished, or none of the connections it was waiting for is left. */
     private long fullEndOf(DialStep current) {
         long began = current.began;
         if (current.dial != null) {
@@ -157,7 +163,7 @@ final class Search {
         if (!choice.mayBeBalancer(endpoint) || began >= choice.leaseEnd) {
             return began + dialTimeout();
         }
-        // While the session's connection is open, a member may hang, and a load balancer can choose it again.
+        // While the session's connection is open, a member may be hung, and a load balancer could pick it again.
         long interval = clerk.pace.redialInterval();
         return began + (choice.leftState == LeftState.GONE ? interval : interval / 2);
     }
@@ -191,25 +197,25 @@ final class Search {
         nextRound = Math.min(clerk.now + pause(rounds + 1), endOf(step));
     }
 
-    /** Frees the load balancer's slots, the ports and the descriptors that a dial of this address may need. */
+    /** Frees up the load balancer slots, ports and file descriptors that a dial to this address may need. */
     private void makeRoom(Endpoint endpoint) {
-        // The oldest dial keeps its place in the queue of a member that is only slow.
+        // The oldest dial keeps its place in the queue of a member that is merely slow.
         List<Dial> running = pool.dialsOf(endpoint);
         pool.cancelDials(dial -> running.indexOf(dial) > 0);
 
-        // After a rejection, a new connection is as good as the old one, so both are kept only where there is room.
+        // After a rejection, a new connection is as good as the old one, so only keep both if there is room.
         pool.close(spare ->
                 spare.connection.endpoint.equals(endpoint) && spare.hasRejected() && !spare.connection.allowsSpares());
         pool.offerDescriptors(spare -> spare.hasRejected() || !choice.isTrusted(spare));
     }
 
-    /** Takes every welcome, also that of another cluster. */
+    /** Records every welcome, even one from another cluster. */
     void noteWelcome(Connection connection) {
         welcomes.put(connection.endpoint, connection.cluster());
     }
 
     void onDialled(Connection connection) {
-        // Further dials of this address are of no use for now.
+        // Further dials to this address are pointless for now.
         pool.cancelDials(dial -> dial.endpoint.equals(connection.endpoint));
 
         Optional<Spare> better = pool.of(connection.member()).filter(earlier -> isBetter(earlier, connection));
@@ -229,7 +235,7 @@ final class Search {
         step = new DialStep(clerk.now, null, greeted);
     }
 
-    /** A load balancer may still lead to the host that the named primary has replaced, which holds each greeting. */
+    /** A load balancer may still route to the host that the reported primary replaced, which holds every greeting. */
     private void verify(Spare spare) {
         pool.call(spare, () -> spare.connection.ask(Call.status()), status -> {
             if (!status.isServing()) {
@@ -239,8 +245,9 @@ final class Search {
     }
 
     /**
-     * Whether a connection is kept in place of a new one to the same member. A slow primary must get time for a greeting,
-     * however many addresses lead to it. But a host that was replaced has the same id, so the member's own address wins.
+     * Whether to keep an existing connection instead of a new one to the same member. A slow primary needs time to
+     * answer a greeting, however many addresses lead to it. But a replaced host has the same id, so the member's own
+     * address wins.
      */
     private boolean isBetter(Spare earlier, Connection dialled) {
         boolean awaitsFirstAnswer = earlier.opened.isPresent() && !earlier.hasRejected();
@@ -252,9 +259,9 @@ final class Search {
         if (isTimeout) {
             silences++;
         }
-        // A member may decline a spare connection, and still accept the session.
+        // A member may decline a spare connection but still accept the session.
         if (dial.wanted.equals(MemberSet.ANY)) {
-            // A load balancer that turns a dial away may be full of others that wait for a hung member.
+            // A load balancer that rejects a dial may be full of other dials waiting for a hung member.
             if (!isTimeout) {
                 pool.cancelDials(other -> other.endpoint.equals(dial.endpoint));
             }
@@ -262,7 +269,7 @@ final class Search {
         }
     }
 
-    /** Takes the rejection of a greeting, or the one that has ended the link. */
+    /** Handles the rejection of a greeting, or the rejection that ended the link. */
     void onRejected(Spare spare, Lead named, IOException failure) {
         onFailure(spare.connection.endpoint, failure);
         spare.rejections++;
@@ -274,7 +281,7 @@ final class Search {
         }
     }
 
-    /** Records why an address has not served the client. */
+    /** Records why an address failed to serve the client. */
     void onFailure(Endpoint endpoint, IOException failure) {
         route.onFailure(endpoint, failure);
         if (route.allFailedInTls()) {
@@ -282,7 +289,7 @@ final class Search {
         }
     }
 
-    /** Records the addresses that have not answered yet, for the errors of calls that give up. */
+    /** Records the addresses that have not answered yet, for the error messages of calls that give up. */
     private void noteUnfinished() {
         pool.dials.forEach(dial -> route.onUnfinished(dial.endpoint));
         for (Spare spare : pool.spares) {
@@ -300,11 +307,11 @@ final class Search {
     }
 
     /**
-     * Follows a majority of the configured addresses to another cluster, if none has named the client's own (C4). Returns
-     * whether it has done so, which ends this search.
+     * Switches to another cluster if a majority of the configured addresses report it and none has reported the
+     * client's own (C4). Returns whether it switched, which ends this search.
      */
     private boolean moveIfReplaced() {
-        // These connections stand for the dials that they have postponed.
+        // These connections stand in for the dials that they postponed.
         pool.spares.stream().filter(choice::isTrusted).forEach(spare -> noteWelcome(spare.connection));
         UUID own = route.cluster;
         if (own.equals(Connection.NO_CLUSTER) || clerk.isLive || welcomes.containsValue(own)) {

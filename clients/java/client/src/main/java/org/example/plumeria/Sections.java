@@ -7,15 +7,15 @@ import java.util.Map;
 import java.util.Set;
 
 /**
- * The critical sections that still run after their lease or session has ended (C11). Such a stale critical section
- * keeps its grant if the session resumes, and excludes the client's other sections in any case.
+ * Tracks critical sections that are still running after their lease or session has ended (C11). A stale critical
+ * section keeps its grant if the session resumes, and either way it excludes the client's other critical sections.
  */
 final class Sections {
     private final Clerk clerk;
     /** Each stale critical section, with the timer that ends it. */
     private final Map<HoldState, Timer> lost = new HashMap<>();
     /**
-     * Waiters that a stale critical section excludes. They are in no queue of a lock, so other waiters can overtake
+     * Waiters blocked by a stale critical section. They are not in any lock's queue, so other waiters can overtake
      * them.
      */
     private final Set<LockWaiter> excluded = new LinkedHashSet<>();
@@ -24,7 +24,7 @@ final class Sections {
         this.clerk = clerk;
     }
 
-    /** The critical section counts until its release, but at most for this time. */
+    /** The critical section counts as stale until it is released or the given time has passed. */
     void onLost(HoldState section, long limit) {
         lost.put(section, clerk.after(limit, () -> end(section)));
         section.locks.forEach(lock -> lock.staleSections.add(section));
@@ -76,14 +76,14 @@ final class Sections {
         }
     }
 
-    /** Whether a stale critical section has a grant of the current session. */
+    /** Whether a stale critical section holds a grant from the current session. */
     boolean keepAnyGrant() {
         return lost.keySet().stream()
                 .flatMap(section -> section.locks.stream())
                 .anyMatch(LocalLock::isUnderStaleSection);
     }
 
-    /** Whether any critical section, lost or not, depends on the session's renewals. */
+    /** Whether any critical section, stale or not, depends on the session's renewals. */
     boolean needSession() {
         return !clerk.isStopped
                 && (keepAnyGrant() || clerk.holds().stream().anyMatch(hold -> hold.purpose != Purpose.MANUAL));

@@ -7,7 +7,7 @@ import org.example.plumeria.wire.Endpoint;
 import org.example.plumeria.wire.Tls;
 import org.jspecify.annotations.Nullable;
 
-/** The checked settings of a client. {@link Builder} describes them. */
+/** A client's validated settings. See {@link Builder} for descriptions. */
 record Settings(
         List<Endpoint> endpoints,
         boolean hasDefaultEndpoints,

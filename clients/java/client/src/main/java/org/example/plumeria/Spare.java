@@ -6,7 +6,7 @@ import java.util.Set;
 import org.example.plumeria.wire.Connection;
 import org.example.plumeria.wire.Endpoint;
 
-/** A connection that carries no session. Its times are monotonic. */
+/** A connection that carries no session. All times are monotonic. */
 final class Spare {
     final Connection connection;
     /** The addresses that have led to its member. */
@@ -14,9 +14,9 @@ final class Spare {
     /** When the unanswered call was sent, or {@code Long.MAX_VALUE}. */
     long asked = Long.MAX_VALUE;
 
-    /** When the current search has opened it. It is empty if the connection is older. */
+    /** When the current search opened the connection, or empty if it predates the search. */
     OptionalLong opened = OptionalLong.empty();
-    /** Number of its rejections in the current search. */
+    /** Number of rejections on this connection during the current search. */
     int rejections;
 
     long nextGreeting;

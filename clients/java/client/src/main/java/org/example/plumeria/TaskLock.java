@@ -16,7 +16,7 @@ import org.jspecify.annotations.Nullable;
  * the maximum time expires, by a tenth of that time or of the lease, whichever is shorter.
  */
 public final class TaskLock implements AutoCloseable {
-    /** Shortest extension of a mark that is stored. Schedulers repeat the same end with some jitter. */
+    /** Smallest mark extension worth storing, since schedulers repeat the same end time with some jitter. */
     private static final Duration JITTER = Duration.ofMillis(100);
 
     private final Guard guard;
@@ -111,18 +111,18 @@ public final class TaskLock implements AutoCloseable {
      */
     public boolean extend(Instant start, Duration atLeast, Duration atMost) throws InterruptedException {
         Duration longest = checked(start, atLeast, atMost);
-        // The periods of a name never overlap.
+        // Periods for the same name never overlap.
         Instant from = markedUntil.isAfter(start) ? markedUntil : start;
         Instant until = start.plus(atLeast);
         try {
-            // The new limit comes first, because the old one could pass during the wait.
+            // Set the new limit first, because the old one could expire during the wait.
             limit(longest);
             if (guard.state.isSuspended()) {
                 guard.state.confirm();
             }
             return atLeast.toMillis() == 0 || until.isBefore(markedUntil.plus(JITTER)) || mark(from, until);
         } catch (LockLostException e) {
-            // The caller learns that the lock has expired, so other nodes must find it free.
+            // The caller is told that the lock has expired, so other nodes must find it free.
             if (e.loss() == Loss.MAX_HOLD && guard.state.clerk.get(guard.state::isPastTimeToStop)) {
                 release(guard);
             }
@@ -156,7 +156,7 @@ public final class TaskLock implements AutoCloseable {
         }
     }
 
-    /** Other clients do not wait for a release that is on its way, so this one waits for its outcome. */
+    /** Other clients do not wait for a release that is in flight, so this client waits for the outcome. */
     private static @Nullable Loss release(Guard guard) {
         Loss loss = guard.state.release(false);
         Link link = guard.state.clerk.link;
@@ -202,7 +202,7 @@ public final class TaskLock implements AutoCloseable {
             return false;
         }
         markedUntil = until;
-        // The end of this period is not the next start, so the run must not count as hung after it.
+        // The end of this period is not the next start time, so the run must not count as hung after it.
         run.report(Call.RunOutcome.UNKNOWN);
         return true;
     }

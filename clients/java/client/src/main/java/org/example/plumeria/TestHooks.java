@@ -16,7 +16,7 @@ import org.jspecify.annotations.Nullable;
  */
 @SuppressWarnings("InvalidBlockTag") // Error Prone does not know that a class can be hidden.
 public final class TestHooks {
-    /** Endpoints of the test clusters that are active. */
+    /** Endpoints of the active test clusters. */
     private static final List<List<Endpoint>> CLUSTERS = new CopyOnWriteArrayList<>();
 
     /**
@@ -127,7 +127,7 @@ public final class TestHooks {
         return active.isEmpty() ? null : active.get(0);
     }
 
-    /** Refuses a call of a client whose default endpoints are not those of an active test cluster. */
+    /** Rejects a call on a client whose default endpoints do not belong to an active test cluster. */
     static void checkCluster(Settings settings, String name) {
         if (hasCluster() && settings.hasDefaultEndpoints() && !CLUSTERS.contains(settings.endpoints())) {
             throw new PlumeriaException(

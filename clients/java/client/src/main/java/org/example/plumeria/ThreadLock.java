@@ -40,14 +40,14 @@ public final class ThreadLock implements Lock {
         final Mode mode;
         int reads;
         int writes;
-        /** Whether the outermost level came from {@code tryLock}, as in a leader's loop. */
+        /** Whether the outermost level was acquired with {@code tryLock}, as in a leader election loop. */
         boolean beganWithTry;
         /** Whether {@code tryLock} has reported the loss. */
         boolean hasFailedTry;
-        /** Ends the hold if both are true. */
+        /** Ends the hold if both flags above are set. */
         @Nullable
         Timer expiry;
-        /** The value of {@link OutageGrace#confirmations} at that report. */
+        /** The value of {@link OutageGrace#confirmations} when the loss was reported. */
         volatile long confirmationsAtTry;
 
         Owned(Guard guard, Mode mode) {
@@ -74,10 +74,12 @@ public final class ThreadLock implements Lock {
         }
     }
 
-    /** Levels that a thread has not unlocked since {@code tryLock} reported their loss. They outlast their hold. */
+    /**
+     * Lock levels that a thread has not unlocked since {@code tryLock} reported their loss. They outlive their hold.
+     */
     private record LostLevels(long count, Loss loss) {}
 
-    /** The locks that threads own through the views of one client. */
+    /** The locks that threads own through one client's views. */
     static final class Owners {
         private final Map<Key, Owned> owned = new ConcurrentHashMap<>();
 

@@ -9,9 +9,11 @@ import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicBoolean;
 import java.util.concurrent.locks.LockSupport;
 
-/** The threads of all clients. They are platform threads, and do not keep the JVM alive. */
+/** The threads shared by all clients. They are platform threads, and do not keep the JVM alive. */
 final class Threads {
-    /** Completes the program's futures. An action can wait for another future, so a fixed size could deadlock. */
+    /**
+     * Completes the application's futures. An action can wait for another future, so a fixed-size pool could deadlock.
+     */
     static final Executor CALLBACKS = growing(named("callback"));
     /** A logger can block, so it has a thread of its own. */
     static final Executor LOGS = pool(1, named("log"));
@@ -31,7 +33,7 @@ final class Threads {
         return Thread.currentThread() instanceof Vital;
     }
 
-    /** A thread on which the lease depends. It runs no code of the program. */
+    /** A thread that the lease depends on. It never runs application code. */
     static final class Vital extends Thread {
         Vital(String job, Runnable work) {
             super(null, work, "plumeria-" + job, 0, false);
@@ -45,7 +47,7 @@ final class Threads {
         return thread;
     }
 
-    /** Runs tasks with the context class loader of this call, through which frameworks find the program's classes. */
+    /** Runs tasks with the caller's context class loader, which frameworks use to find the application's classes. */
     static Executor withCurrentLoader(Executor pool) {
         ClassLoader loader = Thread.currentThread().getContextClassLoader();
         return task -> pool.execute(() -> {
@@ -63,7 +65,7 @@ final class Threads {
         return work -> new Thread(null, work, "plumeria-" + job, 0, false);
     }
 
-    /** Its threads end after an idle second, so it needs no shutdown. */
+    /** The pool's threads exit after being idle for a second, so it never needs to be shut down. */
     static Executor pool(int size, ThreadFactory factory) {
         ThreadPoolExecutor pool =
                 new ThreadPoolExecutor(size, size, 1, TimeUnit.SECONDS, new LinkedBlockingQueue<>(), daemons(factory));
@@ -72,8 +74,9 @@ final class Threads {
     }
 
     /**
-     * Runs each task once, even if the JVM cannot start a thread for a while. The timer repeats a failed submission. It
-     * also submits for the program's threads, because their stacks could overflow under a lock of the pool.
+     * Runs each task once, even if the JVM is temporarily unable to start a thread: the timer retries a failed
+     * submission. The timer also submits on behalf of application threads, whose stacks could overflow while they hold
+     * one of the pool's locks.
      */
     static Executor retrying(Executor pool) {
         return task -> {
@@ -97,8 +100,8 @@ final class Threads {
     }
 
     /**
-     * Like {@link #pool}, but grows while all its threads are busy. A dispatcher starts them, so a caller starts at most
-     * that one thread, and a burst of short tasks needs only a few.
+     * Like {@link #pool}, but grows while all its threads are busy. A dispatcher thread starts the others, so a caller
+     * starts at most that one thread, and a burst of short tasks needs only a few.
      */
     private static Executor growing(ThreadFactory factory) {
         Executor dispatcher = pool(1, work -> new Vital("dispatcher", work));
@@ -118,7 +121,7 @@ final class Threads {
         }
     }
 
-    /** Waits for an idle thread about as long as the start of a new one takes. */
+    /** Waits for an idle thread for about as long as it takes to start a new one. */
     private static final class Handover extends SynchronousQueue<Runnable> {
         private static final long serialVersionUID = 1;
 

@@ -4,17 +4,19 @@ import java.util.List;
 import org.jspecify.annotations.Nullable;
 
 /**
- * Runs the periodic work of a client, and sleeps until the next part of it is due. The ticks lie on a grid, so the
- * clients of a JVM wake together. Only the {@link Keeper} gets exact times. Safety depends on no tick.
+ * Runs a client's periodic work, and sleeps until more is due. Ticks are aligned to a grid, so that all clients in a
+ * JVM wake together. Only the {@link Keeper} gets exact timing. Safety never depends on a tick.
  */
 final class Ticker {
-    /** Longest sleep while a lock is in use. Timers stand still while the machine is suspended. */
+    /** Maximum sleep while a lock is in use, because timers stop while the machine is suspended. */
     private static final long HOLDING_SLEEP_MAX = 5 * Clerk.SECOND;
-    /** Shortest time between two searches for dropped holds. A search causes no tick of its own. */
+    /** Minimum interval between checks for dropped holds. These checks never schedule a tick of their own. */
     private static final long DROP_CHECK_INTERVAL = 2 * Clerk.SECOND;
 
     private final Clerk clerk;
-    /** Spacing of the grid. It is at most half of the margin, so a hold learns of its loss before the lease ends. */
+    /**
+     * The grid spacing. It is at most half the safety margin, so a hold learns of its loss before the lease expires.
+     */
     private final long spacing;
 
     private @Nullable Timer next;
@@ -25,7 +27,7 @@ final class Ticker {
         spacing = Math.min(clerk.settings.lease().toNanos() / 20, 100 * Clerk.MS);
     }
 
-    /** Reports a change that can make work due earlier than planned. */
+    /** Reports a change that may make work due earlier than planned. */
     void soon() {
         if (next == null || next.due > clerk.now + spacing) {
             tickAt(clerk.now);
@@ -75,7 +77,7 @@ final class Ticker {
             clerk.holds().forEach(HoldState::warnIfDropped);
         }
         if (!clerk.isLive) {
-            // The timer of an outage grace does not notice that the machine has slept.
+            // A grace period's timer does not notice that the machine has slept.
             clerk.holds().forEach(HoldState::updatedLoss);
         }
         if (clerk.session == null) {

@@ -12,7 +12,9 @@ import java.util.UUID;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
-/** The content of the text with which a process claims a parked lock. No message quotes that text. */
+/**
+ * The decoded form of the string that a process uses to claim a parked lock. That string never appears in a message.
+ */
 final class Ticket {
     static final int SECRET_BYTES = 16;
 
@@ -20,7 +22,7 @@ final class Ticket {
     private static final int NAME_OFFSET = SECRET_OFFSET + SECRET_BYTES;
     private static final int CHECKSUM_BYTES = 4;
     private static final String PREFIX = "plt1_";
-    /** Its group is the text without the spaces and line ends around it. */
+    /** Captures the text without its surrounding spaces and line breaks. */
     private static final Pattern TRIMMED = Pattern.compile("[ \t\r\n]*+(.*[^ \t\r\n])", Pattern.DOTALL);
 
     final UUID cluster;
@@ -49,7 +51,7 @@ final class Ticket {
             ByteBuffer id = ByteBuffer.wrap(bytes).order(LITTLE_ENDIAN);
             byte[] secret = Arrays.copyOfRange(bytes, SECRET_OFFSET, NAME_OFFSET);
             Ticket ticket = new Ticket(new UUID(id.getLong(Long.BYTES), id.getLong(0)), secret, Names.check(name));
-            // This checks the sum and the spelling.
+            // This verifies both the checksum and the spelling.
             if (ticket.text().equals(text)) {
                 return ticket;
             }

@@ -7,21 +7,22 @@ import java.util.concurrent.locks.LockSupport;
 import org.jspecify.annotations.Nullable;
 
 /**
- * A short task that is due at a monotonic time. One thread runs the timers of all clients, and ends when none is left.
+ * A short task that is due at a monotonic time. One thread runs the timers of all clients, and exits when none are
+ * left.
  *
- * <p>The queue is free of locks. With the JDK's scheduler, a stack overflow or a stalled virtual thread in one caller
- * could stop the renewals of all clients.
+ * <p>The queue is lock-free. With the JDK's scheduler, a stack overflow or a stalled virtual thread in one caller could
+ * stop every client's renewals.
  */
 final class Timer implements Comparable<Timer> {
-    /** Pause before a task runs again that has failed for lack of memory or threads. */
+    /** Pause before retrying a task that failed for lack of memory or threads. */
     static final long RETRY_PAUSE = 50 * Clerk.MS;
-    /** Longest sleep. It bounds the life of the thread after the last timer was cancelled. */
+    /** Maximum sleep, which bounds how long the thread lives after the last timer is cancelled. */
     private static final long SLEEP_MAX = 5 * Clerk.SECOND;
 
     private static final ConcurrentSkipListMap<Timer, Runnable> QUEUE = new ConcurrentSkipListMap<>();
     private static final AtomicLong NUMBERS = new AtomicLong();
     private static volatile @Nullable Thread thread;
-    /** Monotonic time by which the thread reads the queue again. */
+    /** Monotonic time by which the thread will check the queue again. */
     private static volatile long wakesAt = Long.MAX_VALUE;
 
     final long due;
@@ -47,7 +48,7 @@ final class Timer implements Comparable<Timer> {
         return timer;
     }
 
-    /** A task that has begun still runs. */
+    /** A task that has already started keeps running. */
     void cancel() {
         QUEUE.remove(this);
     }

@@ -5,14 +5,14 @@ import org.example.plumeria.wire.Command;
 import org.example.plumeria.wire.Outcome;
 import org.jspecify.annotations.Nullable;
 
-/** Replaces the release of one grant. So the guard has ended and the hook has run before it is sent (C13). */
+/** Takes the place of a grant's release, so it is only sent after the guard has ended and the hook has run (C13). */
 final class Transfer {
     private final Clerk clerk;
     private final Guard guard;
     private final LocalLock lock;
     private final long withinMs;
     private final byte[] secret = new byte[Ticket.SECRET_BYTES];
-    /** Taken from the guard, because only the answer decides how the acquisition has ended. */
+    /** Taken over from the guard, because only the answer determines how the acquisition ended. */
     private @Nullable Usage usage;
 
     private boolean isSent;
@@ -60,7 +60,7 @@ final class Transfer {
         return lock.isReleasing(guard.state.token);
     }
 
-    /** After a refusal, the release is still due. */
+    /** If the transfer is rejected, the release still has to be sent. */
     Outbox.Entry ask(Outbox outbox) {
         clerk.openSession().transfers.remove(lock);
         isSent = true;
@@ -73,7 +73,7 @@ final class Transfer {
         });
     }
 
-    /** Throws unless the lock is parked. If the transfer was not sent, the grant goes back by a plain release. */
+    /** Throws unless the lock is parked. If the transfer was never sent, a plain release gives the grant back. */
     private void end(Session session, String ticket) {
         session.transfers.remove(lock, this);
         PlumeriaException failure = failure(session, ticket);

@@ -7,7 +7,7 @@ package org.example.plumeria;
 public final class TransferUnknownException extends UnavailableException {
     private static final long serialVersionUID = 1;
 
-    /** Ticket of the transfer. The message does not contain it. */
+    /** The transfer's ticket, which is kept out of the message. */
     private final String ticket;
 
     /**

@@ -6,9 +6,9 @@ import org.example.plumeria.wire.Balancer;
 public sealed class UnavailableException extends PlumeriaException permits TransferUnknownException {
     private static final long serialVersionUID = 1;
 
-    /** Whether the timeout of the caller has passed. */
+    /** Whether the caller's timeout has expired. */
     private final boolean isTimeout;
-    /** Whether a fenced transaction has met a suspended hold before its work, so it can begin again. */
+    /** Whether a fenced transaction found its hold suspended before starting its work, and so can be retried. */
     transient boolean isBeforeWork;
 
     /**

@@ -10,10 +10,10 @@ import org.jspecify.annotations.Nullable;
 
 /** Detects a result of {@link Request#call} whose work would run after the release. */
 final class UnfinishedWork {
-    /** Streams that do their work only once someone subscribes. The library depends on none of these types. */
+    /** Streams that only do their work once someone subscribes. The library does not depend on any of these types. */
     private static final Set<String> LAZY_TYPES = Set.of(
             "java.util.concurrent.Flow$Publisher", "org.reactivestreams.Publisher", "kotlinx.coroutines.flow.Flow");
-    /** Reactor's mark for a stream that already has its outcome, such as {@code Mono.just}. */
+    /** Reactor's marker interface for a stream whose result is already known, such as {@code Mono.just}. */
     private static final String FINISHED_TYPE = "reactor.core.Fuseable$ScalarCallable";
 
     private static final ClassValue<Boolean> IS_LAZY = new ClassValue<>() {

@@ -14,16 +14,16 @@ import org.example.plumeria.wire.MemberSet;
 
 /**
  * Keeps a spare connection to each member that can become the primary, so that a failover needs no handshake (L32). It
- * works only while the link is prompt, and its times are monotonic.
+ * only runs while the link is responsive. All times are monotonic.
  *
- * <p>At regular times it calls status on every connection, which also keeps load balancers and firewalls from dropping
- * them. With the primary's answer it plans the dials for the missing members.
+ * <p>It periodically sends a status call on every connection, which also keeps load balancers and firewalls from
+ * dropping them. It uses the primary's answer to plan dials to the missing members.
  *
- * <p>A spare connection never takes what a dial or the application needs. There are none behind a load balancer unless
- * the members allow them, and none while the process is short of file descriptors.
+ * <p>Spare connections never use resources that a dial or the application needs. None are kept behind a load balancer
+ * unless the members allow it, or while the process is short of file descriptors.
  */
 final class Upkeep {
-    /** Shortest time between two checks whether the process is short of file descriptors. */
+    /** Minimum interval between checks for a shortage of file descriptors. */
     private static final long OFFER_INTERVAL = Clerk.SECOND;
 
     private final Clerk clerk;
@@ -38,7 +38,7 @@ final class Upkeep {
     private long last;
 
     private boolean needsPlan;
-    /** From when the descriptors of the spare connections are offered again. */
+    /** When the spare connections' descriptors will next be offered back. */
     private long nextOffer;
 
     private long view;
@@ -68,12 +68,15 @@ final class Upkeep {
         plan.clear();
     }
 
-    /** An idle connection's end shows only in the answer to its status call, which can come after the primary's. */
+    /**
+     * A broken idle connection is only noticed through its status call, whose result can arrive after the primary's
+     * answer.
+     */
     void onSpareFailed() {
         needsPlan = last != Long.MAX_VALUE;
     }
 
-    /** Does what is due, and returns when to call it again unless something happens. */
+    /** Does whatever is due, and returns when to call it again if nothing else happens. */
     long advance(Link link) {
         if (mayKeepSpares(link.connection)) {
             offerDescriptorsIfDue();
@@ -99,7 +102,7 @@ final class Upkeep {
         return current.allowsSpares() || !route.isForwarded(current);
     }
 
-    /** Call it at each tick. It causes no tick of its own, so that an idle client stays asleep. */
+    /** Call it on every tick. It never schedules a tick of its own, so that an idle client stays asleep. */
     void offerDescriptorsIfDue() {
         if (clerk.now >= nextOffer) {
             nextOffer = clerk.now + OFFER_INTERVAL;
@@ -113,7 +116,7 @@ final class Upkeep {
                 : last + Pace.UPKEEP_INTERVAL;
     }
 
-    /** Gives up the connections that have not answered since the last upkeep, and calls status on the others. */
+    /** Drops connections that have not answered since the last upkeep, and sends a status call on the others. */
     private void checkSpares() {
         pool.close(spare -> spare.asked < clerk.now - Pace.UPKEEP_INTERVAL / 2);
         for (Spare spare : pool.spares) {
@@ -149,7 +152,7 @@ final class Upkeep {
                 plan.add(configured.get((failures + i) % configured.size()));
             }
         }
-        // The plan counts as failed until no member is missing. The pause ends in time for an upkeep.
+        // The plan counts as failed until no member is missing. The pause ends in time for the next upkeep.
         failures++;
         nextPlan = last + Pace.fillPause(failures);
     }
@@ -188,7 +191,7 @@ final class Upkeep {
     }
 
     void onDialFailed(Endpoint endpoint, IOException failure) {
-        // No call would show this fault before it matters.
+        // Otherwise, no call would reveal this problem until it matters.
         if (Route.isOfTls(failure) && !hasWarned) {
             hasWarned = true;
             String text = "TLS failed on the connection to another member, so a failover would fail too; "
@@ -204,7 +207,7 @@ final class Upkeep {
                 .toList();
     }
 
-    /** For a client that uses the members' own addresses, a connection to another one may lead to a replaced host. */
+    /** If the client uses the members' own addresses, a connection to any other address may lead to a replaced host. */
     private boolean hasSpare(Connection current, long member) {
         Optional<Spare> spare = pool.of(member);
         if (spare.isEmpty()) {

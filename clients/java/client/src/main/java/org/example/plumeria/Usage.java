@@ -8,8 +8,8 @@ import org.example.plumeria.Listener.Outcome;
 import org.jspecify.annotations.Nullable;
 
 /**
- * Times one call and its acquisition for the listener. Only a client with a listener makes it, and only steps change
- * it.
+ * Times one call and its acquisition for the listener. It is only created if the client has a listener, and only
+ * modified in steps.
  */
 final class Usage {
     private final Clerk clerk;
@@ -32,7 +32,7 @@ final class Usage {
         granted = clerk.now;
     }
 
-    /** The first outcome counts. */
+    /** The first outcome wins. */
     void end(Outcome outcome) {
         if (!hasEnded) {
             hasEnded = true;

@@ -7,7 +7,7 @@ import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Refusal;
 import org.jspecify.annotations.Nullable;
 
-/** Compares the queued acquires with those of a link's primary, so that a lost notice does no harm (L11). */
+/** Compares the client's queued acquires with the primary's list, so that a lost notice does no harm (L11). */
 final class WaitCheck {
     /** A lock or a permit. */
     interface Acquire {
@@ -20,9 +20,9 @@ final class WaitCheck {
     private final Clerk clerk;
     private final Link link;
     private final Call<SessionWaits> call;
-    /** A version whose list had all queued acquires. */
+    /** A version whose list contained all the queued acquires. */
     private @Nullable Long checked;
-    /** A link begins with a check, because notices get lost with a connection. */
+    /** Every link starts with a check, because notices can be lost when a connection drops. */
     private boolean isDue = true;
 
     private boolean isAsked;

@@ -7,36 +7,39 @@ import java.util.Objects;
 import java.util.concurrent.CancellationException;
 import org.jspecify.annotations.Nullable;
 
-/** A local user that waits for locks or a permit. A wait goes on in the next session. */
+/** A local caller that is waiting for locks or a permit. The wait carries over to the next session. */
 abstract class Waiter<T extends Hold> {
-    /** Wait of a queued try if no holder says that it uses the lock. A lock that is only cached arrives in this time. */
+    /**
+     * How long a queued try-acquire waits if no holder says it is using the lock. A lock that is merely cached arrives
+     * within this time.
+     */
     static final long TRY_WAIT = 100 * Clerk.MS;
-    /** Interval at which a wait that is past its timeout checks for an outage. */
+    /** How often a wait that is past its timeout checks for an outage. */
     private static final long OUTAGE_CHECK = 20 * Clerk.MS;
-    /** Longest time to which a wait is extended for its first answer (C6). */
+    /** A short wait is extended up to this long to get its first answer (C6). */
     private static final long FIRST_ANSWER_WAIT = 250 * Clerk.MS;
 
     final Clerk clerk;
     final String name;
     final Promise<HoldState> result = new Promise<>();
-    /** The hold from its grant until the caller takes it. The client must not keep it reachable. */
+    /** The hold, from when it is granted until the caller takes it. The client must not keep it reachable. */
     private @Nullable T granted;
 
     Purpose purpose = Purpose.MANUAL;
-    /** The thread that will run the critical section, if that is known. */
+    /** The thread that will run the critical section, if known. */
     @Nullable
     Thread runner;
 
     /** In ns, or 0 for none. */
     long outageGrace;
 
-    /** Longest wait for a primary without a timeout, in ns. */
+    /** How long a call without a timeout waits for a primary, in ns. */
     long outageWait;
 
     /** See {@link Warning#bits}. */
     int allowed;
 
-    /** Null unless a listener gets this call. */
+    /** Null unless this call is reported to a listener. */
     Listener.@Nullable Kind kind;
 
     @Nullable
@@ -51,22 +54,22 @@ abstract class Waiter<T extends Hold> {
     Looks looks;
 
     boolean isTry;
-    /** Whether the caller has set a timeout. That of a try is zero. */
+    /** Whether the caller set a timeout. A try-acquire has a timeout of zero. */
     boolean hasTimeout;
-    /** Whether the calling thread waits for the result without a timeout. */
+    /** Whether the calling thread blocks on the result without a timeout. */
     boolean blocksCaller;
-    /** Position among all waiters of the client. */
+    /** The waiter's position in the client's arrival order. */
     long arrival;
 
     long began;
-    /** Monotonic time at which the timeout passes. A try waits until then only while no primary answers. */
+    /** Monotonic time at which the timeout expires. A try-acquire only waits that long if no primary responds. */
     private long deadline;
 
     private final @Nullable Duration maxHold;
-    /** Whether a member or a local user has said during this wait that the lock is in use. */
+    /** Whether a member or a local user has reported, during this wait, that the lock is in use. */
     boolean isKnownInUse;
 
-    /** Whether the timeout has passed, and the wait goes on only for the primary's answer. */
+    /** Whether the timeout has expired, and the waiter is only staying for the primary's answer. */
     private boolean isOverdue;
 
     private boolean beganWithoutSession;
@@ -78,16 +81,16 @@ abstract class Waiter<T extends Hold> {
         this.maxHold = maxHold;
     }
 
-    /** Enters the local queues. */
+    /** Joins the local queues. */
     abstract void join();
 
-    /** Leaves them without a grant. */
+    /** Leaves the local queues without a grant. */
     abstract void leave();
 
     /** The locks or the permit that the waiter needs. */
     abstract List<? extends WaitCheck.Acquire> acquires();
 
-    /** The locks or the semaphore in which another hold of this client makes a try fail. */
+    /** The locks or semaphore on which another of this client's holds would make a try-acquire fail. */
     abstract List<PendingTries.Target> targets();
 
     Collection<String> names() {
@@ -131,12 +134,12 @@ abstract class Waiter<T extends Hold> {
         join();
     }
 
-    /** Time for which the caller agrees to wait for a session (C6). A timeout has a timer of its own. */
+    /** How long the caller is willing to wait for a session (C6). A timeout is enforced by a separate timer. */
     long searchTimeout() {
         return hasTimeout && !isTry ? Long.MAX_VALUE : outageWait;
     }
 
-    /** The primary has queued the request, or the lock is busy in this client. */
+    /** Called when the primary has queued the request, or the lock is busy within this client. */
     void onInUse() {
         if (!isKnownInUse && isTry && !result.isDone()) {
             // The other client's release takes as long as this client's request.
@@ -157,7 +160,7 @@ abstract class Waiter<T extends Hold> {
         return new InUseException(name);
     }
 
-    /** A timeout that is shorter than a round trip is no outage, so the wait goes on until the answer (C6). */
+    /** A timeout shorter than a round trip does not indicate an outage, so keep waiting for the answer (C6). */
     private void expire() {
         if (result.isDone()) {
             return;
@@ -203,7 +206,7 @@ abstract class Waiter<T extends Hold> {
         }
     }
 
-    /** Returns the hold of a wait that has ended, or throws its failure. Call it once. */
+    /** Returns the hold from a finished wait, or throws its failure. Call it only once. */
     T take() {
         endSpan(result.failure());
         result.get();
@@ -225,7 +228,7 @@ abstract class Waiter<T extends Hold> {
         }
     }
 
-    /** The caller has given up, so it will not close a hold (C7). */
+    /** Called when the caller has given up, and so will never close a hold (C7). */
     void abandon() {
         try {
             clerk.getOrClose(() -> {
@@ -250,7 +253,7 @@ abstract class Waiter<T extends Hold> {
         }
     }
 
-    /** A skipped run is no failure of its call. */
+    /** A skipped run does not count as a failed call. */
     private void endSpan(@Nullable Throwable failure) {
         Listener.Span open = span;
         if (open != null) {

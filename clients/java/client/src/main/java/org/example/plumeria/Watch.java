@@ -57,13 +57,13 @@ public final class Watch implements AutoCloseable {
 
     private enum Phase {
         READING,
-        /** Earlier pages show earlier ops, so the watch fetches the changes that they lack. */
+        /** Earlier pages reflect earlier ops, so the watch is fetching the changes that they are missing. */
         CATCHING_UP,
         FOLLOWING
     }
 
     private static final int PAGE_MAX = 1000;
-    /** Time for which the primary holds a fetch back. It is short if other watches need the place. */
+    /** How long the primary holds a fetch open. A short wait is used if other watches need the slot. */
     private static final long FETCH_WAIT_MS = 10_000;
 
     private static final long URGENT_WAIT_MS = 100;
@@ -76,9 +76,9 @@ public final class Watch implements AutoCloseable {
     private Map<String, LockState> locks = new TreeMap<>();
     /** The next state, until it is reported. */
     private Map<String, LockState> reading = new TreeMap<>();
-    /** The op of each page but the last, by the page's last name. */
+    /** The op of every page except the last, keyed by the last name on the page. */
     private final NavigableMap<String, Long> pageOps = new TreeMap<>(Names.ORDER);
-    /** The op of the last page, which covers all further names. The reported state is the one after this op. */
+    /** The op of the last page, which covers all remaining names. The reported state is as of this op. */
     private long lastOp;
 
     private @Nullable Position position;
@@ -133,7 +133,7 @@ public final class Watch implements AutoCloseable {
         return event;
     }
 
-    /** Completes the future if an event is ready, and otherwise arranges to be called again. */
+    /** Completes the future if an event is ready, or else arranges to be called again. */
     private void advance(CompletableFuture<Event> event) {
         try {
             while (true) {
@@ -152,7 +152,7 @@ public final class Watch implements AutoCloseable {
         }
     }
 
-    /** Waits for the answer or for an outage. It takes no thread, because a client can have thousands of watches. */
+    /** Waits for the answer or an outage without using a thread, because a client can have thousands of watches. */
     private void advanceAfter(Promise<?> call, CompletableFuture<Event> event) {
         Promise<Boolean> wait = new Promise<>();
         if (!isSilent) {
@@ -214,7 +214,7 @@ public final class Watch implements AutoCloseable {
                         || clerk.now - began > clerk.settings.lease().toNanos()));
         if (isCutOff && !isSilent) {
             isSilent = true;
-            // A fetch that waits for a change would hide the end of the outage.
+            // A fetch that is waiting for a change would hide the end of the outage.
             clerk.step(call::cancel);
             pending = null;
             return event(Kind.SILENT);
@@ -244,7 +244,7 @@ public final class Watch implements AutoCloseable {
         if (pageOps.isEmpty()) {
             position = ofPage;
         }
-        // A deposed primary can still answer for the first page's watch, but lacks the changes of its successor.
+        // A deposed primary can still answer for the first page's watch, but lacks its successor's changes.
         if (position == null || ofPage == null || ofPage.watch() != position.watch()) {
             readAgain();
             return null;
@@ -281,7 +281,7 @@ public final class Watch implements AutoCloseable {
             hasResumed = isSilent && clerk.get(() -> clerk.isLive);
             return null;
         }
-        // An answer that has only earlier changes may have been cut off, so the watch fetches again.
+        // An answer that contains only earlier changes may have been truncated, so the watch fetches again.
         boolean hasCaughtUp = next.changes().isEmpty() || !changes.isEmpty();
         return hasCaughtUp ? reportState() : null;
     }

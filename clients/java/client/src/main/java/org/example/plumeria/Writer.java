@@ -3,7 +3,9 @@ package org.example.plumeria;
 import java.util.concurrent.locks.LockSupport;
 import org.jspecify.annotations.Nullable;
 
-/** The thread that writes to the current link. It outlives each link, so a failover starts no thread for it. */
+/**
+ * The thread that writes to the current link. It outlives the links, so a failover does not need to start a new thread.
+ */
 final class Writer {
     private final Clerk clerk;
     private @Nullable Thread thread;

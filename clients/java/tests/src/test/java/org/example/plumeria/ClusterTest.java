@@ -36,7 +36,7 @@ class ClusterTest {
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster(3);
 
-    /** The row of the primary in the status: its id first, and its process id last. */
+    /** The primary's row in the status output, which starts with its id and ends with its process id. */
     private static List<String> primary() throws Exception {
         waitUntil(() -> lockctl(cluster.endpoints(), "locks") != null
                 && lockctl(cluster.endpoints(), "status").contains("3 of 3"));
@@ -167,7 +167,7 @@ class ClusterTest {
                     .getMessage()
                     .contains("only TLS"));
 
-            // As an editor on Windows saves it, and indented.
+            // Indented, and saved the way a Windows editor would save it.
             Files.writeString(
                     tls.resolve("me.key"),
                     "\ufeff" + Files.readString(tls.resolve("me.key")).replace("\n", "\r\n  "));

@@ -54,11 +54,12 @@ class DescriptorsTest {
         assertFalse(descriptors.giveBack());
     }
 
-    /** Prints what the budget allows with no descriptor left, and then with all of them free again. */
+    /** Prints what the budget allows when no descriptors are left, and again once they are all free. */
     static final class Exhaust {
         public static void main(String[] args) throws IOException {
             Descriptors whileFull = Descriptors.OF_PROCESS;
-            // A class in a directory cannot be loaded without a descriptor, and a real client has loaded this one.
+            // Loading a class from a directory needs a descriptor, and a real client would already have loaded this
+            // one.
             Clerk.mono();
             List<FileInputStream> files = openAll();
             System.out.println("take " + whileFull.take() + ", give back " + whileFull.giveBack());

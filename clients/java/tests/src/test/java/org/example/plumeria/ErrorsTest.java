@@ -29,7 +29,7 @@ import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.RegisterExtension;
 import org.junit.jupiter.api.function.Executable;
 
-/** Failures of the application and of the JVM (C12). */
+/** Tests application and JVM failures (C12). */
 @ExtendWith(LongTimeouts.class)
 class ErrorsTest {
     @RegisterExtension
@@ -38,7 +38,7 @@ class ErrorsTest {
     private static final long SEED = Long.getLong("seed", 1);
     private static final int ERRORS = Support.shortOrLong(1000, 10_000);
 
-    /** The newest client's clock throws at the read that counts this down to zero, on whichever thread that is. */
+    /** The newest client's clock throws on the read that counts this down to zero, whichever thread makes it. */
     private AtomicInteger readsUntilError = new AtomicInteger(-1);
 
     private final AtomicBoolean hookFails = new AtomicBoolean();
@@ -57,7 +57,7 @@ class ErrorsTest {
                         throw new OutOfMemoryError("in a hook");
                     }
                 });
-        // A late step of an earlier client must not take the error.
+        // A late step in an earlier client must not consume the error.
         AtomicInteger reads = new AtomicInteger(-1);
         readsUntilError = reads;
         builder.wallClockMs = () -> {
@@ -69,7 +69,7 @@ class ErrorsTest {
         return builder.connect();
     }
 
-    /** Makes the call at each depth until the stack is full. */
+    /** Makes the call at every stack depth until the stack is full. */
     private static void overflow(Executable call) throws Exception {
         FutureTask<Throwable> task =
                 new FutureTask<>(() -> assertThrows(StackOverflowError.class, () -> recurse(call)));
@@ -132,7 +132,7 @@ class ErrorsTest {
         }
     }
 
-    @SuppressWarnings("FutureReturnValueIgnored") // A careless program ignores it.
+    @SuppressWarnings("FutureReturnValueIgnored") // A careless application ignores it.
     private void failOnce(Plumeria client, String name) throws Exception {
         Throwable error = List.of(
                         new OutOfMemoryError(),
@@ -141,7 +141,7 @@ class ErrorsTest {
                         new InterruptedException())
                 .get(random.nextInt(4));
         LockRequest request = client.request(name);
-        // The cases that need a round trip or a thread are rare.
+        // Rarely pick the cases that need a round trip or a thread.
         switch (random.nextInt(random.nextInt(20) == 0 ? 11 : 5)) {
             case 0 -> assertFails(error, () -> request.use(guard -> raise(guard, error)));
             case 1 -> assertFails(error, () -> get(request.useAsync(guard -> raise(guard, error))));
@@ -202,7 +202,7 @@ class ErrorsTest {
                 try {
                     client.request(guard.name() + "/used").cache(false).use(ended::add);
                 } catch (OutOfMemoryError | PlumeriaException expected) {
-                    // The error can also hit a thread of the client.
+                    // The error can also hit one of the client's threads.
                 }
             }
             Throwable closed =

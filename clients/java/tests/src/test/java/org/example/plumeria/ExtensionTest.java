@@ -11,7 +11,7 @@ import org.junit.jupiter.api.extension.BeforeEachCallback;
 import org.junit.jupiter.api.extension.ExtensionContext;
 import org.junit.jupiter.api.extension.RegisterExtension;
 
-/** The default endpoints under the JUnit extension. spring-app has its tests with Spring and JUnit 5. */
+/** Tests the default endpoints under the JUnit extension. The tests with Spring and JUnit 5 are in spring-app. */
 class ExtensionTest {
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster();

@@ -18,7 +18,7 @@ import org.example.plumeria.wire.Connection;
 import org.example.plumeria.wire.Endpoint;
 import org.example.plumeria.wire.MemberSet;
 
-/** An address at which a test plays the member. */
+/** An address at which a test plays the role of a member. */
 final class FakeMember implements AutoCloseable {
     static final int HELLO_BYTES = 51;
 
@@ -38,7 +38,7 @@ final class FakeMember implements AutoCloseable {
         return socket;
     }
 
-    /** Answers the next dial as a member of the cluster 1. The further bytes follow the revision. */
+    /** Answers the next dial as a member of cluster 1. Any extra bytes are sent after the revision. */
     Socket welcome(long member, int revision, byte... further) throws IOException {
         Socket socket = accept();
         socket.getInputStream().readNBytes(HELLO_BYTES);

@@ -27,7 +27,7 @@ import org.springframework.transaction.IllegalTransactionStateException;
 import org.springframework.transaction.UnexpectedRollbackException;
 import org.springframework.transaction.support.TransactionTemplate;
 
-/** Fake guards and rolled-back tests. It uses the same databases as {@link FenceTest}. */
+/** Tests fake guards and rolled-back tests, using the same databases as {@link FenceTest}. */
 class FakesTest {
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster().strict();
@@ -116,7 +116,7 @@ class FakesTest {
                         }));
                 assertFalse(status.isRollbackOnly());
             }
-            // A strict client accepts a block that uses only a table that the test has used before.
+            // A strict client accepts a fenced transaction that only uses a table the test has already used.
             assertEquals(2, fenced.call(real, () -> jdbc.queryForObject(count, Integer.class)));
             status.setRollbackOnly();
         });

@@ -27,7 +27,7 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.MethodSource;
 import org.sqlite.SQLiteDataSource;
 
-/** It uses SQLite, and the empty databases whose URLs are in {@code PLUMERIA_JDBC_URLS}. */
+/** Tests fences against SQLite, and against the empty databases whose URLs are in {@code PLUMERIA_JDBC_URLS}. */
 class FenceTest {
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster();
@@ -166,12 +166,12 @@ class FenceTest {
             assertEquals(2, read(first));
             first.rollback();
 
-            // A holder loses its lock after the helper has checked it, and before its first statement.
+            // A holder loses its lock after the helper has checked it, but before its first statement.
             assertTrue(refusalAfterAPause(first, second, old, next, true).contains("the fence has token"));
-            // A rollback removes the token of the next holder, so only the second check of the lock can refuse.
+            // A rollback removes the next holder's token, so only the second lock check can reject the old holder.
             assertTrue(refusalAfterAPause(first, second, old, next, false).contains("the lock is lost"));
 
-            // The snapshot of that read lacks the next update.
+            // That read's snapshot does not include the next update.
             if (!url.startsWith("jdbc:sqlite")) {
                 read(first);
                 try (Guard guard = next.acquire("counter")) {
@@ -215,13 +215,13 @@ class FenceTest {
             assertRejected.run(plain);
             plain.rollback();
             Fence.run(fenced, first, tx -> {
-                // Only PostgreSQL can identify the transaction of a connection.
+                // Only PostgreSQL can identify a connection's transaction.
                 if (url.contains("postgresql")) {
                     assertRejected.run(plain);
                     plain.rollback();
                 }
                 Fence.enter(tx, second);
-                // A framework can pass another object for the same transaction.
+                // A framework may pass a different object for the same transaction.
                 Fence.enter(fenced, second);
             });
             assertRejected.run(fenced);

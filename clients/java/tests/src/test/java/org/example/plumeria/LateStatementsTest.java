@@ -23,7 +23,9 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.MethodSource;
 import org.postgresql.PGConnection;
 
-/** What a fenced block may do with its connection. It uses the same databases as {@link FenceTest}. */
+/**
+ * Tests what code in a fenced transaction may do with its connection, using the same databases as {@link FenceTest}.
+ */
 @ExtendWith(LongTimeouts.class)
 class LateStatementsTest {
     private static final String INCREMENT = "UPDATE late SET n = n + 1";
@@ -80,7 +82,7 @@ class LateStatementsTest {
         }
     }
 
-    /** Only the drivers of MySQL and MariaDB can reconnect. */
+    /** Only the MySQL and MariaDB drivers can reconnect. */
     static Stream<String> mariadb() {
         return databases().filter(url -> url.contains("mariadb:"));
     }

@@ -23,7 +23,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.RegisterExtension;
 
-/** The listener, and the warning of a long wait (C15). */
+/** Tests the listener and the warning about long waits (C15). */
 @ExtendWith(LongTimeouts.class)
 class ListenerTest {
     @RegisterExtension

@@ -73,7 +73,7 @@ class LocksTest {
         });
     }
 
-    /** Stops before the first use of the cached grant, which would win its trial. */
+    /** Stops before the cached grant is first reused, which would win its trial. */
     private static void useUntilCached(Plumeria client, String name) throws InterruptedException {
         boolean isCached = false;
         while (!isCached) {

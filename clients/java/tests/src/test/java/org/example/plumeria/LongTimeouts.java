@@ -5,7 +5,7 @@ import org.junit.jupiter.api.extension.ExtensionContext;
 import org.junit.jupiter.api.extension.InvocationInterceptor;
 import org.junit.jupiter.api.extension.ReflectiveInvocationContext;
 
-/** Keeps the clients among the parameters of a test from treating a slow host as an outage. */
+/** Keeps clients that are injected as test parameters from mistaking a slow host for an outage. */
 final class LongTimeouts implements InvocationInterceptor {
     @Override
     public void interceptTestMethod(

@@ -22,7 +22,7 @@ import org.junit.jupiter.api.function.Executable;
 import reactor.core.publisher.Flux;
 import reactor.core.publisher.Mono;
 
-/** Uses that the client rejects, although it is not strict. */
+/** Tests the mistakes that even a non-strict client rejects. */
 @ExtendWith(LongTimeouts.class)
 class MistakesTest {
     @RegisterExtension

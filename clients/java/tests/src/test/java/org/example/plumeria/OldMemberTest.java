@@ -14,7 +14,7 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
 
-/** The test plays a member with wire revision 10. */
+/** These tests act as a member with wire revision 10. */
 class OldMemberTest {
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster(1);

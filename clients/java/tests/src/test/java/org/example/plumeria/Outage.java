@@ -14,7 +14,7 @@ import java.util.concurrent.atomic.AtomicLong;
 import org.example.plumeria.junit.PlumeriaCluster;
 import org.junit.jupiter.api.function.Executable;
 
-/** A client of a cluster with one member. A step of its clock ends its lease, so that a test need not wait for that. */
+/** A client of a single-member cluster. Moving its clock forward expires its lease, so tests do not have to wait. */
 final class Outage implements AutoCloseable {
     static final Duration LEASE = Duration.ofSeconds(10);
     static final Duration GRACE = Duration.ofHours(1);
@@ -62,7 +62,7 @@ final class Outage implements AutoCloseable {
         isOn = true;
     }
 
-    /** Stops the member, and ends the lease. */
+    /** Stops the member and expires the lease. */
     void begin() {
         stopMember();
         step(client.clerk.settings.lease());
@@ -75,7 +75,7 @@ final class Outage implements AutoCloseable {
         waitUntil(() -> client.state() == State.CONNECTED);
     }
 
-    /** Ends the lease, and keeps the client from sending or reading anything until the action has ended. */
+    /** Expires the lease, and keeps the client from sending or reading anything until the action finishes. */
     void cutOffDuring(Executable action) {
         client.clerk.step(() -> {
             step(client.clerk.settings.lease());

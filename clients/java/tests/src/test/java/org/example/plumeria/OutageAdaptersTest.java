@@ -49,7 +49,7 @@ class OutageAdaptersTest {
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster();
 
-    /** Runs an action before the next statement of a fence. */
+    /** Runs an action before the fence's next statement. */
     private static final class Database extends SQLiteDataSource {
         final AtomicInteger rollbacks = new AtomicInteger();
         final AtomicInteger commits = new AtomicInteger();

@@ -71,7 +71,7 @@ class OutageTest {
             assertTrue(assertThrows(UnavailableException.class, () -> permit.confirm(Duration.ZERO))
                     .isTimeout());
             assertEquals(Optional.empty(), outage.client.tryAcquire("checked"));
-            // A log line is no read of the program, so the publication does not fail.
+            // Logging a guard does not count as the application reading it, so publishing still succeeds.
             assertEquals("'published' (suspended)", published.toString());
             Future<Boolean> publication = inThread(() -> {
                 published.publish("here");
@@ -231,7 +231,7 @@ class OutageTest {
         AtomicReference<Clerk> clerk = new AtomicReference<>();
         AtomicLong leadMs = new AtomicLong();
         Builder builder = cluster.builder().lease(Duration.ofHours(1));
-        // Until the session exists, each read of the clock takes a quarter of the lease. Exactly a fifth is not late.
+        // Until the session exists, each clock read takes a quarter of the lease. Exactly a fifth would not be late.
         builder.wallClockMs =
                 () -> System.currentTimeMillis() + leadMs.addAndGet(clerk.get().session == null ? 900_000 : 0);
         try (Plumeria client = builder.build()) {
@@ -254,7 +254,7 @@ class OutageTest {
             outage.end();
             waitUntil(() -> guard.validFor().toMinutes() > 50);
 
-            // The step makes a renewal due, which would otherwise come after 12 minutes.
+            // The clock jump triggers a renewal that would otherwise come after 12 minutes.
             outage.step(Duration.ofMinutes(30));
             waitUntil(() -> guard.validFor().toMinutes() > 50);
             guard.close();

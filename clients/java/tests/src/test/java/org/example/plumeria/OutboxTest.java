@@ -10,7 +10,7 @@ import org.example.plumeria.wire.Command;
 import org.example.plumeria.wire.Outcome;
 import org.junit.jupiter.api.Test;
 
-/** The order of requests. */
+/** Tests the order in which requests are sent. */
 class OutboxTest {
     private final Outbox outbox = new Outbox();
 

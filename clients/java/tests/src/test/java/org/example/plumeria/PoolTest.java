@@ -28,7 +28,7 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
-/** Dials and spare connections, with members that the tests play. */
+/** Tests dials and spare connections against fake members. */
 class PoolTest {
     private static final MemberSet SECOND_AND_THIRD = MemberSet.of(List.of(2L, 67L));
 
@@ -74,7 +74,7 @@ class PoolTest {
         }
     }
 
-    /** Connects in a JVM of its own, which can have another source of host names. */
+    /** Connects in a separate JVM, which can resolve host names from a different source. */
     static final class Connect {
         public static void main(String[] endpoints) throws InterruptedException {
             Plumeria.builder().endpoints(endpoints).connectTimeout(DEADLINE).connect();
@@ -83,7 +83,7 @@ class PoolTest {
 
     @Test
     void aHintWhoseLookupHangsDoesNotStopTheSearch(@TempDir Path dir) throws Exception {
-        // Each lookup waits for a writer of this pipe.
+        // Each lookup blocks until this pipe has a writer.
         Path hosts = dir.resolve("hosts");
         run("mkfifo", hosts.toString());
         Process client = new ProcessBuilder(
@@ -95,7 +95,7 @@ class PoolTest {
                         second.address)
                 .start();
         try {
-            // NotPrimary as the answer to the first call, with the hint "a:1".
+            // Answer the first call with NotPrimary and the hint "a:1".
             first.welcome(1, 11).getOutputStream().write(HexFormat.of().parseHex("0000000a01000901000103613a31"));
             second.accept();
         } finally {
@@ -153,7 +153,7 @@ class PoolTest {
         try (Plumeria client = builder.endpoints(first.address).build()) {
             beginSearch(client);
             Socket rejecting = first.welcome(1, 11);
-            // NotPrimary as the answer to the first call, with the second address as its hint.
+            // Answer the first call with NotPrimary and the second address as the hint.
             byte[] hint = second.address.getBytes(ISO_8859_1);
             String start = "%08x010009010001%02x".formatted(7 + hint.length, hint.length);
             rejecting.getOutputStream().write(HexFormat.of().parseHex(start));
@@ -199,7 +199,7 @@ class PoolTest {
             return true;
         });
         Future<Boolean> answer = inThread(() -> connection.ask(Call.close(7)));
-        // A rejection of the cancelled call, the success of the new one, and a frame that releases a late reader.
+        // A rejection for the cancelled call, a success for the new one, and a frame that unblocks a late reader.
         String frames = "00000005%02x00030101".formatted(cancelled) + "00000004%02x000300".formatted(cancelled + 1);
         first.latest().getOutputStream().write(HexFormat.of().parseHex(frames + "0000000100"));
         assertTrue(get(answer));

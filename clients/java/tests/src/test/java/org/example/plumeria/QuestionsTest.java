@@ -32,7 +32,7 @@ class QuestionsTest {
         return Plumeria.builder().endpoints(cluster.endpoints()).name(name).connect();
     }
 
-    /** Repeats the call, because a loaded host can miss the time limit of the lookup. */
+    /** Retries the call, because a loaded host can miss the lookup's deadline. */
     private static void assertNamesHolder(String subject, Executable call) throws Exception {
         waitUntil(() -> {
             Throwable thrown = assertThrows(Exception.class, call);

@@ -15,10 +15,10 @@ import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.function.BiFunction;
 import java.util.function.IntConsumer;
 
-/** Passes one connection on to a member, and records the client's calls. */
+/** Forwards one connection to a member, and records the client's calls. */
 @SuppressWarnings("FutureReturnValueIgnored") // The threads end with their sockets.
 final class Relay implements AutoCloseable {
-    // Numbers of calls.
+    // Call numbers in the protocol.
     static final int SUBMIT = 1;
     static final int READ_LOCKS = 15;
     static final int FETCH_CHANGES = 16;
@@ -27,7 +27,7 @@ final class Relay implements AutoCloseable {
     static final int IS_IN_USE = 39;
     static final int FETCH_MAIL = 40;
 
-    // Length of the fixed part of a welcome, and position of the id in the body of a call.
+    // Length of the fixed part of a welcome, and offset of the id in a call's body.
     private static final int WELCOME_BYTES = 37;
     private static final int ID_OFFSET = 22;
 
@@ -36,9 +36,9 @@ final class Relay implements AutoCloseable {
     private final List<Integer> calls = new CopyOnWriteArrayList<>();
 
     final String address = front.address;
-    /** Gets the number of each call before the member does. */
+    /** Receives each call's number before the member does. */
     volatile IntConsumer onCall = call -> {};
-    /** Gets the number of a call and the member's answer, and returns the answer that the client sees. */
+    /** Receives a call's number and the member's answer, and returns the answer that the client will see. */
     volatile BiFunction<Integer, byte[], byte[]> onAnswer = (call, answer) -> answer;
 
     Relay(String endpoint) throws IOException {
@@ -73,7 +73,7 @@ final class Relay implements AutoCloseable {
     }
 
     private void passAnswer(byte[] body, OutputStream client) throws IOException {
-        // The id is followed by a byte that is 0 for an answer, and by the number of the call.
+        // The id is followed by a byte that is 0 for an answer, and then by the call number.
         int endOfId = endOfNumber(body, 0);
         int start = Math.min(endOfId + 3, body.length);
         byte[] answer = Arrays.copyOfRange(body, start, body.length);

@@ -31,7 +31,7 @@ class SecretsTest {
                 .toList();
     }
 
-    /** Returns what a log has of the failure, with all its causes. */
+    /** Returns the failure as it would appear in a log, with all its causes. */
     private static String trace(Executable call) {
         StringWriter text = new StringWriter();
         assertThrows(RuntimeException.class, call).printStackTrace(new PrintWriter(text));

@@ -42,7 +42,7 @@ class ShedLockTest {
         SimpleLock first = provider.lock(task("extended", DEADLINE, DEADLINE)).orElseThrow();
         SimpleLock second = first.extend(HOUR, HOUR).orElseThrow();
         assertThrows(IllegalStateException.class, first::unlock);
-        // The cluster refuses to extend a mark that ends in an hour, and the task goes on.
+        // The cluster refuses to extend a mark that ends in an hour, and the task continues.
         second.extend(HOUR.multipliedBy(2), HOUR.multipliedBy(2)).orElseThrow().unlock();
         assertEquals(
                 Optional.empty(),

@@ -23,7 +23,7 @@ import org.junit.jupiter.api.RepeatedTest;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
 
-/** What a client does if its only member stops answering. */
+/** Tests what a client does when its only member stops responding. */
 class SilenceTest {
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster();
@@ -46,7 +46,7 @@ class SilenceTest {
                 .connect();
     }
 
-    /** Pauses the member until the result is closed. */
+    /** Pauses the member until the returned object is closed. */
     private static AutoCloseable pause() throws Exception {
         String row = lockctl(cluster.endpoints(), "status")
                 .lines()
@@ -84,7 +84,7 @@ class SilenceTest {
         }
     }
 
-    /** In the first runs, the JVM is so slow that an earlier tick can send the calls. */
+    /** During the first runs, the JVM is so slow that an earlier tick may send the calls. */
     @RepeatedTest(value = 20, failureThreshold = 1)
     void aNewLinkRepeatsTheUnansweredCallsAtOnce() throws Exception {
         try (Plumeria client = connect(Duration.ofHours(1))) {
@@ -110,7 +110,7 @@ class SilenceTest {
                 route.members = Map.of();
             });
             waitUntil(() -> clerk.link != null);
-            // The first upkeep would also read the list, so the link must have asked for it from the start.
+            // The first upkeep would also read the list, so check that the link asked for it from the start.
             assertTrue(clerk.get(() -> clerk.link.lateness.needsView || !route.members.isEmpty()));
             waitUntil(() -> clerk.get(() -> route.members.size() == 1));
         }

@@ -30,7 +30,7 @@ import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
 
-/** A pending try fails as soon as its own client gives out a conflicting hold. */
+/** A pending try-acquire fails as soon as its own client hands out a conflicting hold. */
 class SimultaneousTriesTest {
     @RegisterExtension
     static final PlumeriaCluster cluster = new PlumeriaCluster();
@@ -72,7 +72,7 @@ class SimultaneousTriesTest {
         waitUntil(() -> client.clerk.get(client.clerk.waiters::size) == count);
     }
 
-    /** Makes several calls, which all wait before the first one can get its lock. */
+    /** Makes several calls, all of which are waiting before the first one can get its lock. */
     private <T> List<T> simultaneously(Callable<T> call) throws Exception {
         CompletableFuture<Boolean> resumed = holdBack(Relay.SUBMIT);
         List<Future<T>> calls = new ArrayList<>();
@@ -88,7 +88,7 @@ class SimultaneousTriesTest {
         return results;
     }
 
-    /** Also checks that a further try succeeds once the winners have released. */
+    /** Also checks that another try-acquire succeeds once the winners have released. */
     private int winnersOf(Callable<Boolean> attempt) throws Exception {
         int winners = Collections.frequency(simultaneously(attempt), true);
         assertTrue(attempt.call());

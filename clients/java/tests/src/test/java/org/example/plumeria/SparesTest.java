@@ -18,7 +18,7 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
-/** When a client keeps spare connections, with three members that each have a forwarding port. */
+/** Tests when a client keeps spare connections, using three members that each have a forwarding port. */
 class SparesTest {
     private static final List<Integer> IDS = List.of(1, 2, 3);
     private static final int OWN_PORTS = 9110;
@@ -93,7 +93,7 @@ class SparesTest {
             Pool pool = clerk.keeper.pool;
             waitUntil(() -> clerk.get(() -> !clerk.keeper.route.members.isEmpty()));
 
-            // The upkeep would keep a connection to a backup, and this dial would never end.
+            // The upkeep would keep a connection to a backup, and this dial would never finish.
             long backup = clerk.get(() -> clerk.link == null ? 1 : clerk.link.connection.member() % IDS.size() + 1);
             Connection spare = fake.connection(backup, Endpoint.parse(fake.address));
             clerk.step(() -> {

@@ -38,7 +38,7 @@ import org.springframework.jdbc.support.JdbcTransactionManager;
 import org.springframework.transaction.annotation.EnableTransactionManagement;
 import org.springframework.transaction.annotation.Transactional;
 
-/** How the starter treats the annotations and beans of an application. */
+/** Tests how the starter handles an application's annotations and beans. */
 @ExtendWith(LongTimeouts.class)
 class SpringSetupTest {
     @RegisterExtension

@@ -14,7 +14,7 @@ import java.util.concurrent.FutureTask;
 import java.util.concurrent.TimeUnit;
 
 final class Support {
-    /** Longest wait for something that must happen. */
+    /** How long to wait for something that must happen. */
     static final Duration DEADLINE = Duration.ofSeconds(60);
 
     private Support() {}

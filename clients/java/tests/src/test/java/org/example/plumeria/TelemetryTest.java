@@ -32,7 +32,7 @@ import org.springframework.context.ApplicationListener;
 import org.springframework.context.annotation.Bean;
 import org.springframework.context.event.ContextClosedEvent;
 
-/** Micrometer in the starter. */
+/** Tests the starter's Micrometer support. */
 @ExtendWith(LongTimeouts.class)
 class TelemetryTest {
     @RegisterExtension
@@ -41,7 +41,7 @@ class TelemetryTest {
     @EnableAutoConfiguration
     static class Application {}
 
-    /** Each bean needs the client, and one uses it during the start. */
+    /** Each bean depends on the client, and one uses it during startup. */
     static class Dependents {
         final AtomicInteger uses = new AtomicInteger();
 

@@ -32,7 +32,7 @@ import org.springframework.transaction.support.TransactionSynchronization;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 import org.springframework.transaction.support.TransactionTemplate;
 
-/** Locks inside the transactions of Spring. */
+/** Tests locks inside Spring transactions. */
 @ExtendWith(LongTimeouts.class)
 class TransactionsTest {
     @RegisterExtension

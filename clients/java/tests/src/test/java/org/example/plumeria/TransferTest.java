@@ -123,7 +123,7 @@ class TransferTest {
         assertThrows(TicketSpentException.class, claim::tryAcquire);
     }
 
-    /** Cancels a claim whose request was lost on its way. Call it in a step. */
+    /** Cancels a claim whose request was lost in transit. Call it in a step. */
     private static void cancelUnderWay(LockRequest claim) {
         Future<Guard> future = claim.acquireAsync();
         claim.clerk.settle();

@@ -40,7 +40,7 @@ class TrialsTest {
         }
     }
 
-    /** Counts the grants among 6,400 that would get a trial. */
+    /** Counts how many of 6,400 grants would get a trial. */
     private int favoured(String name) {
         return (int) LongStream.rangeClosed(1, 6400)
                 .filter(token -> trials.favours(name, token))

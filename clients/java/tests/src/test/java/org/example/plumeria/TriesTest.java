@@ -30,9 +30,10 @@ import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.RegisterExtension;
 
 /**
- * A try asks the holder whether it uses the lock (L45).
+ * A try-acquire asks the holder whether it is using the lock (L45).
  *
- * <p>On a loaded host, a try's timers can fire before an answer arrives. Tests that depend on that order repeat the try.
+ * <p>On a loaded host, a try-acquire's timers can fire before an answer arrives, so tests that depend on that order
+ * retry.
  */
 @ExtendWith(LongTimeouts.class)
 class TriesTest {
@@ -57,7 +58,7 @@ class TriesTest {
         return client.job(name, now, now.plus(Duration.ofHours(1)));
     }
 
-    /** Asks the holders through the primary, without the timers of a try. */
+    /** Asks the holders through the primary, without a try-acquire's timers. */
     private static boolean isInUse(Plumeria asker, String name, Mode mode) throws InterruptedException {
         asker.awaitSession();
         Clerk clerk = asker.clerk;
@@ -68,17 +69,17 @@ class TriesTest {
         return answer.get();
     }
 
-    /** The answer that the holder would give to an exclusive try. */
+    /** The answer that the holder would give to an exclusive try-acquire. */
     private static boolean saysYes(Plumeria holder, String name) {
         return holder.clerk.get(() -> holder.clerk.isInUseAgainst(name, Mode.EXCLUSIVE));
     }
 
-    /** Makes a try that must fail. */
+    /** Makes a try-acquire that must fail. */
     private static boolean failsByAnswer(LockRequest request) {
         return isFromAnswer(assertThrows(ExecutionException.class, () -> get(request.acquireAsync(Duration.ZERO))));
     }
 
-    /** Whether an answer has ended a failed try, and not its timer. */
+    /** Whether a try-acquire failed because of an answer, rather than its timer. */
     private static boolean isFromAnswer(ExecutionException failure) {
         InUseException inUse = assertInstanceOf(InUseException.class, failure.getCause());
         return Arrays.stream(inUse.getStackTrace())
@@ -237,7 +238,7 @@ class TriesTest {
             try {
                 relay.onCall = call -> resumed.join();
                 List<Future<Guard>> tries = new ArrayList<>();
-                // These are more than a member accepts as unanswered calls.
+                // This exceeds the number of unanswered calls that a member accepts.
                 for (int i = 0; i < 300; i++) {
                     tries.add(client.request("silent").acquireAsync(Duration.ZERO));
                 }

@@ -24,7 +24,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.RegisterExtension;
 
-/** The views for {@code java.util.concurrent.locks}. */
+/** Tests the {@code java.util.concurrent.locks} views. */
 @ExtendWith(LongTimeouts.class)
 class ViewsTest {
     @RegisterExtension
@@ -32,7 +32,7 @@ class ViewsTest {
 
     @Test
     void tasksOfAForkJoinPoolNeitherDeadlockNorEnterAHeldLock() throws Exception {
-        // This pool refuses to add a thread for a blocked one, as the common pool does beyond 256.
+        // This pool refuses to compensate for a blocked thread, just as the common pool does beyond 256 threads.
         ForkJoinPool small = new ForkJoinPool(
                 3, ForkJoinPool.defaultForkJoinWorkerThreadFactory, null, false, 3, 3, 3, null, 1, TimeUnit.SECONDS);
         try (small;
@@ -152,7 +152,7 @@ class ViewsTest {
             cluster.loseLocks(client);
             assertFalse(outer.tryLock());
             lost.complete(true);
-            // This takes a lease, after which a leader's hold would have ended.
+            // This takes one lease, after which a leader's hold would have ended.
             Throwable failure =
                     assertThrows(ExecutionException.class, () -> get(work)).getCause();
             assertFalse(second.isDone());

@@ -53,7 +53,7 @@ class WaitsTest {
         return assertThrows(ExecutionException.class, () -> get(future)).getCause();
     }
 
-    /** Repeats a wait that reports an outage after a long time, because a loaded host can delay an answer. */
+    /** Retries a wait that reports an outage after a long time, because a loaded host can delay an answer. */
     private static <T> T unlessOverdue(Callable<T> wait) throws Exception {
         while (true) {
             long began = System.nanoTime();
@@ -112,7 +112,7 @@ class WaitsTest {
                 Plumeria client = cluster.builder().lease(Duration.ofHours(1)).connect()) {
             Future<Guard> waiter = client.request("noticed").acquireAsync();
             String pid = primaryPid();
-            // The first renewal must be answered, because it would also show the outage.
+            // Wait for the first renewal to be answered, because it would also reveal the outage.
             Thread.sleep(2000);
             run("sh", "-c", "kill -STOP " + pid);
             try {
@@ -159,7 +159,7 @@ class WaitsTest {
             } finally {
                 run("sh", "-c", "kill -CONT " + pid);
             }
-            // A loaded host can delay a further one.
+            // A loaded host can delay one more release.
             assertTrue(slow == 1 || slow == 2, slow + " releases have waited");
         }
     }
@@ -374,7 +374,7 @@ class WaitsTest {
             held.add(pool.acquire());
         }
 
-        // No request leaves during a step.
+        // No request is sent during a step.
         List<Future<Permit>> tries = new ArrayList<>();
         List<Number> placesAndAsks = clerk.get(() -> {
             held.forEach(permit -> permit.state.release(false));

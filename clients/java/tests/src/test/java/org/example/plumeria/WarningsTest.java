@@ -28,7 +28,7 @@ import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.RegisterExtension;
 
-/** Uses that the client allows, but logs. */
+/** Tests usage that the client allows but warns about. */
 @ExtendWith(LongTimeouts.class)
 class WarningsTest {
     @RegisterExtension
@@ -61,7 +61,7 @@ class WarningsTest {
     void anotherScheduleBlocksAJob(Plumeria client) throws Exception {
         Instant now = Instant.now();
         Duration day = Duration.ofDays(1);
-        // No boundary of these periods falls into the test.
+        // None of these periods starts or ends during the test.
         Duration offset = Duration.ofSeconds((now.getEpochSecond() - 3600) % day.toSeconds());
         Duration shifted = Duration.ofSeconds((now.getEpochSecond() + 3600) % day.toSeconds());
         for (String name : List.of("job/quiet", "job/quiet", "job/loud")) {

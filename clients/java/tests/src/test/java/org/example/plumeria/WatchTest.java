@@ -19,7 +19,7 @@ import org.junit.jupiter.api.TestInfo;
 import org.junit.jupiter.api.extension.ExtendWith;
 import org.junit.jupiter.api.extension.RegisterExtension;
 
-/** Watches whose state has two pages (L26). The name "a" belongs on the first page, and "z" on the second. */
+/** Tests watches whose state spans two pages (L26). The name "a" is on the first page, and "z" on the second. */
 @ExtendWith(LongTimeouts.class)
 class WatchTest {
     @RegisterExtension

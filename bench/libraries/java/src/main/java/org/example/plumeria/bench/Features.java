@@ -42,7 +42,7 @@ final class Features {
         database = DriverManager.getConnection(address, url.getUserInfo(), "");
     }
 
-    /** Works until the input ends. */
+    /** Runs until the end of the input. */
     void serve() throws Exception {
         BufferedReader input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
         for (String line = input.readLine(); line != null; line = input.readLine()) {
@@ -114,7 +114,7 @@ final class Features {
         return semaphore.acquireAsync(Duration.ZERO).thenAccept(Permit::close);
     }
 
-    /** Completes with the next event, and goes on printing values in the background. */
+    /** Completes on the next event, and keeps printing values in the background. */
     @SuppressWarnings("FutureReturnValueIgnored") // The benchmark notices a missing value.
     private static CompletableFuture<Void> printValues(Watch watch) {
         return watch.nextAsync().thenAccept(event -> {

@@ -17,7 +17,7 @@ import org.redisson.api.RedissonClient;
 import org.redisson.config.Config;
 import org.redisson.config.MasterSlaveServersConfig;
 
-/** The worker in Java. bench/compare/workers.py describes its arguments and its output. */
+/** The Java benchmark worker. See bench/compare/workers.py for its arguments and output. */
 public final class Worker {
     private static final String PREFIX = "bench/" + ProcessHandle.current().pid() + "-";
     private static final AtomicLong NAMES = new AtomicLong();
@@ -29,7 +29,7 @@ public final class Worker {
 
     private Worker() {}
 
-    /** Works until the input ends. */
+    /** Runs until the end of the input. */
     public static void main(String[] arguments) {
         try {
             String[] endpoints = arguments[1].split(",", -1);
@@ -81,7 +81,7 @@ public final class Worker {
         return name -> client.acquire(name).close();
     }
 
-    /** If Redisson knows replicas, it waits for them itself. */
+    /** If Redisson knows about replicas, it waits for them itself. */
     @SuppressWarnings("LockNotBeforeTry") // Nothing runs under the lock.
     private static Use onValkey(String[] endpoints) {
         Config config = new Config();

@@ -1,4 +1,4 @@
-/** The benchmark of the library. */
+/** The Java library's benchmark. */
 @NullMarked
 package org.example.plumeria.bench;
 

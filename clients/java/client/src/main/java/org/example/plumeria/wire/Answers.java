@@ -9,7 +9,7 @@ import java.util.Optional;
 import java.util.TreeMap;
 import org.jspecify.annotations.Nullable;
 
-/** The answers of a member. A field that a variant lacks is 0, false, empty or null. */
+/** A member's answers. Fields that a variant lacks are 0, false, empty or null. */
 public final class Answers {
     private Answers() {}
 
@@ -42,7 +42,10 @@ public final class Answers {
         }
     }
 
-    /** A connection carries one session, so all groups of notices belong to it. An empty group reports lost ones. */
+    /**
+     * A connection carries one session, so every group of notices belongs to it. An empty group means that notices were
+     * lost.
+     */
     public record Mail(List<List<Notice>> notices, List<Question> questions) {
         static List<List<Notice>> readNotices(Decoder in) throws ProtocolException {
             return in.list(group -> {
@@ -52,22 +55,24 @@ public final class Answers {
         }
     }
 
-    /** Asks whether the application uses a lock in a mode that conflicts with the one that another session wants. */
+    /** Asks whether the application is using a lock in a mode that conflicts with what another session wants. */
     public record Question(long number, long session, String name, boolean isExclusive) {
         static Question read(Decoder in) throws ProtocolException {
             return new Question(in.number(), in.number(), in.text(), in.flag());
         }
     }
 
-    /** The allowed acquires of a session that wait and have a number below {@code below}, in ascending order. */
+    /** A session's allowed acquires that are waiting and numbered below {@code below}, in ascending order. */
     public record SessionWaits(long version, long below, List<Long> waiting) {
-        /** Whether the client must repeat this queued acquire. */
+        /** Whether the client must resend this queued acquire. */
         public boolean lacks(long acquire) {
             return acquire < below && Collections.binarySearch(waiting, acquire) < 0;
         }
     }
 
-    /** A member of a view. It has no address behind a load balancer, and can be the primary only while it is in sync. */
+    /**
+     * A member of a view. Behind a load balancer it has no address, and it can only become the primary while in sync.
+     */
     public record Member(@Nullable Endpoint endpoint, boolean isWitness, boolean canBePrimary) {
         private static final long PRIMARY = 0;
         private static final long BACKUP = 1;
@@ -80,7 +85,7 @@ public final class Answers {
         }
     }
 
-    /** What a member knows of its view. {@code members} is in the order of their ids. */
+    /** What a member knows about its view. {@code members} is ordered by id. */
     public record Status(boolean isServing, long view, long primary, Map<Long, Member> members) {
         static Status read(Decoder in) throws ProtocolException {
             in.number();
@@ -113,7 +118,7 @@ public final class Answers {
         }
     }
 
-    /** The result of a new value or mark. It has succeeded if the lock is held and the other fields are null. */
+    /** The result of writing a value or mark. The write succeeded if the lock is held and the other fields are null. */
     public record Written(
             boolean isHeld,
             @Nullable String limit,
@@ -140,7 +145,7 @@ public final class Answers {
         }
     }
 
-    /** The marked period of a job in ms since 1970, and the run that has marked it. */
+    /** A job's marked period, in ms since 1970, and the run that marked it. */
     public record Mark(long fromMs, long untilMs, Party by) {
         static Mark read(Decoder in) throws ProtocolException {
             in.text();
@@ -186,7 +191,7 @@ public final class Answers {
         }
     }
 
-    /** A holder, a waiter, or the run that has set a mark. */
+    /** A holder, a waiter, or the run that set a mark. */
     public record Party(
             long session,
             String client,
@@ -226,7 +231,7 @@ public final class Answers {
         }
     }
 
-    /** A permit that is held, or that is awaited and has no slot. */
+    /** A permit that is either held, or still being waited for and so without a slot. */
     public record PermitRow(
             String name, Party party, long weight, @Nullable Long slot) {
         static PermitRow read(Decoder in) throws ProtocolException {
@@ -242,7 +247,7 @@ public final class Answers {
         }
     }
 
-    /** Permits by name and token. The holders of a semaphore come before its waiters. */
+    /** Permits, ordered by name and token. A semaphore's holders come before its waiters. */
     public record PermitsPage(List<PermitRow> rows, boolean hasMore) {
         static PermitsPage read(Decoder in) throws ProtocolException {
             in.variant(1);
@@ -253,14 +258,14 @@ public final class Answers {
         }
     }
 
-    /** Where a watch continues. */
+    /** The position from which a watch continues. */
     public record Position(long watch, long next) {
         static Position read(Decoder in) throws ProtocolException {
             return new Position(in.number(), in.number());
         }
     }
 
-    /** Locks in the order of their names, after this op. */
+    /** Locks ordered by name, as of this op. */
     public record Page(
             long op,
             List<Row> rows,
@@ -271,7 +276,7 @@ public final class Answers {
         }
     }
 
-    /** The next changes of a watch. Without a position, changes are lost. */
+    /** A watch's next changes. A missing position means that changes were lost. */
     public record Changes(List<Change> changes, @Nullable Position position) {
         static Changes read(Decoder in) throws ProtocolException {
             return in.flag() ? new Changes(List.of(), null) : new Changes(in.list(Change::read), Position.read(in));

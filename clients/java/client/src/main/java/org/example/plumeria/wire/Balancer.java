@@ -3,7 +3,7 @@ package org.example.plumeria.wire;
 import java.io.IOException;
 import javax.net.ssl.SSLException;
 
-/** Remedies for the errors that a load balancer with a wrong configuration causes. */
+/** Remedies for errors caused by a misconfigured load balancer. */
 public final class Balancer {
     static final String NO_HTTP = "use a member's port (usually 7101, not the metrics port 7111), "
             + "or a load balancer that forwards TCP rather than HTTP to port 7121";
@@ -17,13 +17,13 @@ public final class Balancer {
 
     private Balancer() {}
 
-    /** Completes the answers of a failed search, if its only address has named a primary that it cannot reach. */
+    /** Adds a remedy to the answers of a failed search, if its only address reported a primary that it cannot reach. */
     public static String withOwnPortRemedy(String answers) {
         boolean hasOneHint = answers.split("not the primary \\(ask ", -1).length == 2;
         return hasOneHint && answers.split("; ", -1).length <= 2 ? answers + "; " + NO_OWN_PORT : answers;
     }
 
-    /** Adds the remedy to a failure of the handshake. The JDK has no types for these causes. */
+    /** Adds a remedy to a handshake failure. The JDK has no exception types for these causes. */
     static SSLException explain(SSLException failure) {
         String text = String.valueOf(failure.getMessage());
         if (failure.getCause() instanceof IOException || text.contains("validity check failed")) {
@@ -31,7 +31,7 @@ public final class Balancer {
         }
         String remedy = NO_TERMINATION;
         if (text.contains("decode_error")) {
-            // The member has read other bytes before those of the client.
+            // The member received other bytes ahead of the client's.
             remedy = NO_PROXY;
         } else if (text.contains("nrecognized SSL message") || text.contains("plaintext connection")) {
             remedy = NO_HTTP;

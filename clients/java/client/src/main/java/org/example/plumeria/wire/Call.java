@@ -18,19 +18,19 @@ import org.example.plumeria.wire.Answers.Status;
 import org.example.plumeria.wire.Answers.Written;
 import org.jspecify.annotations.Nullable;
 
-/** A call with its arguments, and the reader of its answer. Each call is safe to repeat. */
+/** A call with its arguments, and the decoder for its answer. Every call is safe to retry. */
 public final class Call<T> {
-    /** A command with its number in the session. */
+    /** A command and its sequence number within the session. */
     public record Request(long number, Command command) {}
 
-    /** The grant for which a value or mark is written, and the number of this write. */
+    /** The grant under which a value or mark is written, and the write's sequence number. */
     public record Write(long session, String name, long token, long number) {
         private Encoder to(Encoder out) {
             return out.number(session).text(name).number(token).number(number);
         }
     }
 
-    /** How a run has ended. */
+    /** How a run ended. */
     public enum RunOutcome {
         SUCCEEDED(1),
         FAILED(2),
@@ -45,7 +45,7 @@ public final class Call<T> {
 
     private static final int STATUS = 5;
     private static final int DEADLINE_S = 3600;
-    /** The id of the trace and that of the span. */
+    /** The trace id and the span id. */
     private static final int TRACE_BYTES = 17;
 
     private final int number;
@@ -74,7 +74,7 @@ public final class Call<T> {
         return new Encoder().number(1).zeros(TRACE_BYTES).flag(true).number(id).frame();
     }
 
-    /** Reads a response after its id. */
+    /** Reads the part of a response that follows its id. */
     public T answer(Decoder in) throws Refusal, ProtocolException {
         if (in.flag()) {
             in.number();
@@ -105,7 +105,7 @@ public final class Call<T> {
                 in -> new Opened(in.number(), in.number()));
     }
 
-    /** The answer is false if the session has ended. */
+    /** Attaches a session to the connection. The answer is false if the session has ended. */
     public static Call<Boolean> attach(long session, BigInteger nonce) {
         return new Call<>(
                 24,
@@ -124,7 +124,10 @@ public final class Call<T> {
                 in -> new SessionWaits(in.number(), in.number(), in.list(Decoder::number)));
     }
 
-    /** Also answers the questions of the previous fetch: {@code inUse} has the number of each "yes". */
+    /**
+     * Fetches notices and questions, and answers the previous fetch's questions. {@code inUse} lists the numbers of
+     * those answered with "yes".
+     */
     public static Call<Mail> fetchMail(List<Long> inUse) {
         return new Call<>(
                 40,
@@ -135,7 +138,10 @@ public final class Call<T> {
                 in -> new Mail(Mail.readNotices(in), in.list(Question::read)));
     }
 
-    /** The locks must be ordered by the bytes of their names. The answer is also false if it is unknown (L45). */
+    /**
+     * Asks whether the locks are in use. They must be sorted by name in byte order. An unknown answer is reported as
+     * false (L45).
+     */
     public static Call<Boolean> isInUse(long session, List<Command.Wanted> locks) {
         return new Call<>(39, out -> Command.writeSet(out.number(session), locks), Decoder::flag);
     }
@@ -196,7 +202,9 @@ public final class Call<T> {
                 Written::readMarked);
     }
 
-    /** Begins a run without a schedule that reports its end. There is no answer if the cluster cannot store that. */
+    /**
+     * Begins a run that has no schedule and reports its end. The answer is empty if the cluster cannot store the run.
+     */
     public static Call<Optional<Written>> beginRun(
             Write write, long fromMs, long untilMs, long startedMs, boolean marksOnSuccess) {
         Consumer<Encoder> mark = setMark(write, fromMs, untilMs, startedMs, false).arguments;
@@ -206,7 +214,7 @@ public final class Call<T> {
                 in -> Optional.ofNullable(in.optional(Written::readBegun)));
     }
 
-    /** A run without a grant never begins, so this only reads the job's latest run. */
+    /** Reads the job's latest run. It asks to begin a run without a grant, which never succeeds. */
     public static Call<Optional<Answers.Job>> latestRun(long session, String name) {
         return new Call<>(
                 28, beginRun(new Write(session, name, 0, 0), 0, 1, 0, false).arguments, Answers.Job::readLatest);
@@ -240,7 +248,7 @@ public final class Call<T> {
                 Page::read);
     }
 
-    /** {@code after} is the last permit of the previous page. */
+    /** Lists one page of permits. {@code after} is the last permit of the previous page. */
     public static Call<Answers.PermitsPage> listPermits(String prefix, Answers.@Nullable PermitRow after) {
         return new Call<>(
                 21,

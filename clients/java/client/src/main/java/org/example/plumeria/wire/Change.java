@@ -3,9 +3,9 @@ package org.example.plumeria.wire;
 import java.net.ProtocolException;
 import org.example.plumeria.wire.Answers.Party;
 
-/** One change of a lock. */
+/** One change to a lock. */
 public record Change(long op, String name, Kind kind, Party party) {
-    /** In the order of the protocol. */
+    /** The kind of change, in protocol order. */
     public enum Kind {
         GRANTED,
         DOWNGRADED,

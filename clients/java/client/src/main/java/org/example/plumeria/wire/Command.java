@@ -4,15 +4,15 @@ import java.util.List;
 import java.util.function.Consumer;
 import org.jspecify.annotations.Nullable;
 
-/** A change of locks or permits. A mode is written as whether it is exclusive. */
+/** A change to locks or permits. A mode is encoded as a flag that is true for exclusive. */
 public final class Command {
-    /** One lock of a set. */
+    /** One lock in a lock set. */
     public record Wanted(String name, boolean isExclusive) {}
 
     final Consumer<Encoder> writer;
-    /** Whether the command asks for nothing, so that no limit but the window applies. */
+    /** Whether the command requests nothing new, so that the window is the only limit that applies. */
     public final boolean onlyFrees;
-    /** Writes the part that makes a transfer of a release, or a claim of an acquire. */
+    /** Writes the part that turns a release into a transfer, or an acquire into a claim. */
     final @Nullable Consumer<Encoder> ticketUse;
 
     Command(Consumer<Encoder> writer) {
@@ -62,7 +62,7 @@ public final class Command {
         return ticketUse != null;
     }
 
-    /** The locks must be ordered by the bytes of their names. */
+    /** Acquires a lock set. The locks must be sorted by name in byte order. */
     public static Command acquireAll(List<Wanted> locks) {
         return new Command(out -> writeSet(out.number(5), locks));
     }

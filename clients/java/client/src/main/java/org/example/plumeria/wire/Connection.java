@@ -28,18 +28,18 @@ import javax.net.ssl.SSLSocket;
 import org.jspecify.annotations.Nullable;
 
 /**
- * A connection to one member. One thread may read while another writes. Nothing here has a timeout: a timer
- * calls {@link #close}. An interrupt closes the socket, so only the client's own threads may read and write.
+ * A connection to one member. One thread may read while another writes. No method has a timeout, so a timer calls
+ * {@link #close} instead. An interrupt closes the socket, so only the client's own threads may read and write.
  */
 public final class Connection {
-    /** The id in the welcome of a member that belongs to no cluster yet. */
+    /** The cluster id in the welcome from a member that does not belong to a cluster yet. */
     public static final UUID NO_CLUSTER = new UUID(0, 0);
 
     private static final byte[] START = "PLUMERIA\1\0".getBytes(US_ASCII);
     private static final int HELLO_BYTES = 51;
     private static final int WANTED_OFFSET = 35;
     private static final int WELCOME_BYTES = 37;
-    /** The oldest wire revision that has all calls of this client. */
+    /** The oldest wire revision that supports all of this client's calls. */
     private static final int REVISION_MIN = 11;
 
     private static final int BODY_MAX_BYTES = 4 << 20;
@@ -61,7 +61,7 @@ public final class Connection {
 
     private volatile @Nullable IOException closedBecause;
 
-    /** Makes a socket, and does not connect it. */
+    /** Creates a socket without connecting it. */
     public Connection(Endpoint endpoint, SocketAddress address) throws IOException {
         this.endpoint = endpoint;
         this.address = address;
@@ -140,7 +140,7 @@ public final class Connection {
         return allowsSpares;
     }
 
-    /** Time since the member last sent anything, even a part of a frame, in ns. */
+    /** Time since the member last sent anything, even a partial frame, in ns. */
     public long quietTime() {
         return System.nanoTime() - lastHeard;
     }
@@ -153,7 +153,7 @@ public final class Connection {
         return member;
     }
 
-    /** Returns the id for the next call. The caller must keep two threads from calling it at once. */
+    /** Returns the id for the next call. This method is not thread-safe. */
     public long nextId() {
         return ++lastId;
     }
@@ -169,7 +169,9 @@ public final class Connection {
         return awaitAnswer(call, id);
     }
 
-    /** Skips the responses to earlier calls, which were cancelled too late or are not needed. */
+    /**
+     * Waits for a call's answer, skipping responses to earlier calls that were cancelled too late or are not needed.
+     */
     public <T> T awaitAnswer(Call<T> call, long id) throws IOException {
         while (true) {
             awaitResponse();
@@ -185,8 +187,8 @@ public final class Connection {
     }
 
     /**
-     * Waits until a response can be taken. Nothing but a close can stop a read, so the reader of a link that has ended
-     * may still be here. It then leaves the response to the connection's next user.
+     * Waits until a response is available. Only closing the connection can stop a read, so the reader of a link that
+     * has ended may still be blocked here. It then leaves the response for the connection's next user.
      */
     public synchronized void awaitResponse() throws IOException {
         if (arrived == null) {
@@ -198,14 +200,14 @@ public final class Connection {
         }
     }
 
-    /** Never blocks. Call it after {@link #awaitResponse}. */
+    /** Takes the response without blocking. Call it after {@link #awaitResponse}. */
     public Decoder takeResponse() {
         Decoder response = Objects.requireNonNull(arrived);
         arrived = null;
         return response;
     }
 
-    /** Ends all reads and writes, and never blocks. Returns the reason of the first call. */
+    /** Aborts all reads and writes without blocking. Returns the reason given to the first call. */
     public IOException close(IOException because) {
         IOException first = closedBecause;
         if (first == null) {
@@ -220,7 +222,7 @@ public final class Connection {
         return first;
     }
 
-    /** Notes when bytes arrive. The buffer above it reads only arrays. */
+    /** Records when bytes arrive. The buffer that wraps it only uses array reads. */
     private final class TimedInput extends FilterInputStream {
         TimedInput(InputStream input) {
             super(input);

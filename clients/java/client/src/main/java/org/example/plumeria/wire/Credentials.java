@@ -8,13 +8,16 @@ import java.security.NoSuchAlgorithmException;
 import java.util.Arrays;
 import java.util.Base64;
 
-/** The content of the line that spec/credentials.txt defines. The last three parts are in PEM. */
+/** The contents of a credentials line, as defined in spec/credentials.txt. The last three parts are in PEM format. */
 public record Credentials(String endpoints, String cluster, String authority, String certificate, String key) {
     private static final String PREFIX = "plc1_";
     private static final int LENGTH_BYTES = 3;
     private static final int CHECKSUM_BYTES = 4;
 
-    /** Throws an {@link IllegalArgumentException} that begins with {@code source}, and repeats no part of the text. */
+    /**
+     * Parses a credentials line, or throws an {@link IllegalArgumentException} whose message starts with {@code source}
+     * and never quotes the text.
+     */
     public static Credentials parse(String source, String text) {
         String line = text.replaceAll("[ \t\r\n\\x{FEFF}]", "").replaceAll("^[\"']+|[\"']+$", "");
         if (!line.startsWith(PREFIX)) {

@@ -9,7 +9,7 @@ import java.util.ArrayList;
 import java.util.List;
 import org.jspecify.annotations.Nullable;
 
-/** Reads the body of one frame. Its memory is proportional to the body, whatever that claims. */
+/** Reads the body of one frame. Memory use is proportional to the body's actual size, whatever lengths it claims. */
 public final class Decoder {
     /** Reads one value. */
     @FunctionalInterface
@@ -17,7 +17,7 @@ public final class Decoder {
         T read(Decoder from) throws ProtocolException;
     }
 
-    /** Bytes of the longest 128-bit number. */
+    /** Maximum encoded size of a 128-bit number, in bytes. */
     private static final int WIDE_BYTES_MAX = 19;
 
     private final ByteBuffer body;
@@ -26,7 +26,7 @@ public final class Decoder {
         this.body = ByteBuffer.wrap(body);
     }
 
-    /** Reads an unsigned number of 64 bits. A response begins with one, the id of its call. */
+    /** Reads an unsigned 64-bit number. Every response starts with one, which is the id of its call. */
     public long number() throws ProtocolException {
         long value = 0;
         for (int shift = 0; shift < Long.SIZE; shift += 7) {
@@ -46,7 +46,7 @@ public final class Decoder {
         }
     }
 
-    /** Reads the variant of an enum. */
+    /** Reads an enum variant. */
     int variant(int variants) throws ProtocolException {
         long value = number();
         require(value >= 0 && value < variants, "a variant is unknown");
@@ -84,7 +84,7 @@ public final class Decoder {
         require(!body.hasRemaining(), "bytes are left over");
     }
 
-    /** Reads a number of items, each of which takes at least one byte. */
+    /** Reads an item count, where each item takes at least one byte. */
     private int count() throws ProtocolException {
         long count = number();
         require(count >= 0 && count <= body.remaining(), "a length exceeds the frame");

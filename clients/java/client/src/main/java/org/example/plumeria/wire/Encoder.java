@@ -6,7 +6,7 @@ import java.io.ByteArrayOutputStream;
 import java.math.BigInteger;
 import java.nio.ByteBuffer;
 
-/** Writes one frame in the format postcard. */
+/** Writes one frame in the postcard format. */
 public final class Encoder {
     private final ByteArrayOutputStream bytes = new ByteArrayOutputStream(96);
 
@@ -50,7 +50,7 @@ public final class Encoder {
         return this;
     }
 
-    /** Returns the body with its length before it. */
+    /** Returns the body, prefixed with its length. */
     byte[] frame() {
         return ByteBuffer.wrap(bytes.toByteArray())
                 .putInt(bytes.size() - Integer.BYTES)

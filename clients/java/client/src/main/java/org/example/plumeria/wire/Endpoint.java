@@ -4,18 +4,18 @@ import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 import org.jspecify.annotations.Nullable;
 
-/** The address of a member. With a port of -1, the host is the path of a Unix socket. */
+/** A member's address. If the port is -1, the host is the path of a Unix socket. */
 public record Endpoint(String host, int port) {
     private static final Pattern TCP =
             Pattern.compile("(?:([\\p{L}\\p{N}._-]+)|\\[([\\p{Alnum}:.%]+)\\]):([0-9]{1,5})");
     private static final String UNIX = "unix:";
 
-    /** Throws an {@link IllegalArgumentException} if the text is not an address. */
+    /** Parses an address, or throws an {@link IllegalArgumentException} if the text is not one. */
     public static Endpoint parse(String text) {
         return parse(text, text);
     }
 
-    /** Parses an item of a list. A comma can be part of a password, so the item alone may look harmless. */
+    /** Parses one item of a list. A password can contain a comma, so the item may look harmless on its own. */
     public static Endpoint parse(String text, String list) {
         if (text.startsWith(UNIX) && text.length() > UNIX.length()) {
             return new Endpoint(text.substring(UNIX.length()), -1);
@@ -28,7 +28,7 @@ public record Endpoint(String host, int port) {
         return new Endpoint(parts.group(parts.group(1) == null ? 2 : 1), Integer.parseInt(parts.group(3)));
     }
 
-    /** Parses an address that a member has sent, which can be empty. */
+    /** Parses an address sent by a member, which may be empty. */
     public static @Nullable Endpoint parseOrNull(String text) {
         try {
             return parse(text);

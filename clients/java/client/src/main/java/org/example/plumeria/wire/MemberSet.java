@@ -2,12 +2,15 @@ package org.example.plumeria.wire;
 
 import java.util.List;
 
-/** The members that a dial wants. Any other member declines it before the TLS handshake, and none forwards it. */
+/**
+ * The members that a dial wants to reach. Any other member declines it before the TLS handshake, and it is never
+ * forwarded.
+ */
 public record MemberSet(long bits) {
     /** Accepts any member, and allows forwarding. */
     public static final MemberSet ANY = new MemberSet(0);
 
-    /** Returns a set with at least these members. */
+    /** Returns a set that contains at least these members. */
     public static MemberSet of(List<Long> ids) {
         long bits = 0;
         for (long id : ids) {

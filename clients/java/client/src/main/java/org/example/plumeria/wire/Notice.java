@@ -3,11 +3,11 @@ package org.example.plumeria.wire;
 import java.net.ProtocolException;
 
 /**
- * A message of the primary. {@code flag} says of a revoke that a shared grant may stay, and of a grant that
- * other sessions wait.
+ * A message from the primary. For a revoke, {@code flag} means that a shared grant may stay, and for a grant it means
+ * that other sessions are waiting.
  */
 public record Notice(Kind kind, String name, long acquire, long token, boolean flag, long slot) {
-    /** In the order of the protocol. */
+    /** The kind of notice, in protocol order. */
     public enum Kind {
         REVOKE,
         GRANTED,

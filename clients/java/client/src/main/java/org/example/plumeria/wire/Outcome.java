@@ -12,7 +12,7 @@ public record Outcome(
         long slot,
         String text,
         @Nullable Outcome requeued) {
-    /** In the order of the protocol. */
+    /** The kind of outcome, in protocol order. */
     public enum Kind {
         GRANTED,
         QUEUED,
@@ -34,7 +34,7 @@ public record Outcome(
 
     private static final List<Kind> KINDS = List.of(Kind.values());
 
-    /** Whether the member has executed nothing, because of a limit or an access rule. */
+    /** Whether the member rejected the command without executing it, because of a limit or an access rule. */
     public boolean isRefusal() {
         return kind == Kind.LIMIT_REACHED || kind == Kind.DENIED;
     }

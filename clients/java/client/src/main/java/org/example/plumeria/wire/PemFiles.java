@@ -25,14 +25,14 @@ import javax.net.ssl.SSLContext;
 import javax.net.ssl.TrustManagerFactory;
 import org.jspecify.annotations.Nullable;
 
-/** The TLS files of a client. Each connection reads them again, and damaged files never replace working ones. */
+/** A client's TLS files. They are reread for each connection, and damaged files never replace working ones. */
 public final class PemFiles implements Supplier<SSLContext> {
     private static final List<String> NAMES =
             List.of("the TLS certificate (LOCK_TLS_CERT)", "the TLS key (LOCK_TLS_KEY)", "the TLS CA (LOCK_TLS_CA)");
     private static final String DAMAGED =
             "this certificate is damaged or unsupported; replace it with a fresh copy, or remove it";
 
-    /** A file, or a text from the credentials with a description in place of its path. */
+    /** Either a file, or text from the credentials with a description in place of the path. */
     public record Part(Path path, @Nullable String text) {
         private String read() throws IOException {
             // Unlike Files.readString, this accepts comments in any encoding.
@@ -48,19 +48,19 @@ public final class PemFiles implements Supplier<SSLContext> {
     private final List<Part> parts;
     private volatile SSLContext last;
     private volatile List<String> lastTexts = List.of();
-    /** End of the certificate in use, until the client has logged that it has passed. */
+    /** Expiry time of the current certificate, kept until the client has logged that it expired. */
     private volatile Instant unreportedEnd = Instant.MAX;
 
-    /** Throws an {@link IllegalArgumentException} that names an unusable file. */
+    /** Reads the files, or throws an {@link IllegalArgumentException} that identifies the unusable one. */
     public PemFiles(Path certificate, Path key, Path authority) {
         this(List.of(new Part(certificate, null), new Part(key, null), new Part(authority, null)));
     }
 
-    /** Takes the certificate, the key and the CA. */
+    /** Reads the certificate, the key and the CA, given in that order. */
     public PemFiles(List<Part> parts) {
         this.parts = parts;
         for (int i = 0; i < parts.size(); i++) {
-            // The exception of a reading would repeat the path, also as a cause.
+            // An exception from reading the file would reveal the path, even when wrapped as a cause.
             Path path = parts.get(i).path();
             if (Secrets.canBeSecret(path.toString()) && !Files.exists(path)) {
                 throw new IllegalArgumentException(
@@ -73,7 +73,7 @@ public final class PemFiles implements Supplier<SSLContext> {
     @Override
     public SSLContext get() {
         try {
-            // Parsing and checking the key would slow down each dial.
+            // Parsing and checking the key every time would slow down each dial.
             List<String> texts = new ArrayList<>();
             for (Part part : parts) {
                 texts.add(part.read());
@@ -127,7 +127,7 @@ public final class PemFiles implements Supplier<SSLContext> {
         }
     }
 
-    /** The JDK's messages name its classes, or only repeat the path. */
+    /** The JDK's messages mention its own classes, or merely repeat the path. */
     private static String problem(Exception error) {
         return switch (error) {
             case NoSuchFileException _ -> "the file does not exist";
@@ -139,14 +139,14 @@ public final class PemFiles implements Supplier<SSLContext> {
         };
     }
 
-    /** This type of store does not derive a key from the password, which would take long. */
+    /** This key store type does not derive a key from the password, which would be slow. */
     private static KeyStore emptyStore() throws IOException, GeneralSecurityException {
         KeyStore store = KeyStore.getInstance("JKS");
         store.load(null, null);
         return store;
     }
 
-    /** The file may also have other sections, such as the private key. */
+    /** The file may also contain other sections, such as the private key. */
     static X509Certificate[] certificates(Part file) throws IOException, GeneralSecurityException {
         List<X509Certificate> found = new ArrayList<>();
         for (PemSection section : PemSection.allOf(file.read())) {
@@ -173,7 +173,7 @@ public final class PemFiles implements Supplier<SSLContext> {
         } catch (CertificateException e) {
             throw section.problem(DAMAGED);
         }
-        // The JDK ignores trailing bytes, which a repeated line leaves.
+        // The JDK ignores trailing bytes, such as those left by a duplicated line.
         if (bytes.available() > 0) {
             throw section.problem(DAMAGED);
         }

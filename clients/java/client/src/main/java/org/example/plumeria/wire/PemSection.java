@@ -9,8 +9,8 @@ import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
 /**
- * The part of a PEM file between a BEGIN line and its END line. All clients accept and reject the files in
- * spec/pem.txt.
+ * The part of a PEM file between a BEGIN line and its END line. spec/pem.txt lists the files that all clients must
+ * accept or reject.
  *
  * @param label the words after BEGIN
  * @param line the number of the BEGIN line
@@ -33,7 +33,7 @@ record PemSection(String label, int line, String body) {
         }
         // Without its zero bytes, a section in UTF-16 is ASCII, even if the rest of the file has another encoding.
         String text = file.replace("\0", "");
-        // In secrets that come from JSON or a variable, a line end can be the two characters \n.
+        // In secrets that come from JSON or a variable, a line break may appear as the two characters \n.
         text = text.replace("\\r", "").replace("\\n", "\n");
 
         List<PemSection> sections = new ArrayList<>();
@@ -61,7 +61,8 @@ record PemSection(String label, int line, String body) {
         int end = text.indexOf(DASHES, start);
         if (end >= 0) {
             String label = text.substring(start, end);
-            // Errors repeat the label. Without its dashes, it would include the key of a file that has only one line.
+            // Error messages quote the label. If its dashes are missing in a single-line file, the label would include
+            // the key.
             if (!label.contains("\n") && !Secrets.canBeSecret(label)) {
                 return label;
             }
@@ -69,7 +70,7 @@ record PemSection(String label, int line, String body) {
         throw problem(line, "the BEGIN line does not end with '" + DASHES + "'");
     }
 
-    /** Rejects the remains of a section in a part of the text that belongs to none. */
+    /** Rejects leftover fragments of a section in text that lies outside all sections. */
     private static void checkComment(String text, int from, int to) throws IOException {
         int end = text.indexOf(END, from, to);
         if (end >= 0) {

@@ -15,18 +15,18 @@ import java.util.Optional;
 
 /** Reads private keys in PKCS #8, PKCS #1 and SEC1 format. The JDK itself reads only PKCS #8. */
 final class PrivateKeys {
-    /** Members reject shorter keys, which would only show as a failed handshake. */
+    /** Members reject shorter keys, which would only show up as a failed handshake. */
     private static final int RSA_BITS_MIN = 2048;
 
     private static final int SEQUENCE = 0x30;
     private static final int OCTET_STRING = 0x04;
     private static final byte[] VERSION_0 = {0x02, 0x01, 0x00};
-    /** In DER, a first length byte with this bit counts the length bytes that follow. */
+    /** In DER, if the first length byte has this bit set, it gives the number of length bytes that follow. */
     private static final int LONG_LENGTH = 0x80;
 
     private PrivateKeys() {}
 
-    /** Returns the first key in the PEM text, or nothing if that is not the counterpart of {@code certified}. */
+    /** Returns the first key in the PEM text, or empty if it does not match {@code certified}. */
     static Optional<PrivateKey> read(String text, PublicKey certified) throws IOException {
         PemSection section = PemSection.allOf(text).stream()
                 .filter(found -> found.label().endsWith("PRIVATE KEY"))
@@ -50,7 +50,7 @@ final class PrivateKeys {
                     KeyFactory.getInstance(certified.getAlgorithm()).generatePrivate(new PKCS8EncodedKeySpec(pkcs8));
             return arePair(key, certified) ? Optional.of(key) : Optional.empty();
         } catch (GeneralSecurityException e) {
-            // The key is of another type, or damaged.
+            // The key is damaged, or of a different type.
             return Optional.empty();
         }
     }

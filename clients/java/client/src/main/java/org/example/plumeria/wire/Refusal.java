@@ -4,11 +4,11 @@ import java.io.IOException;
 import java.net.ProtocolException;
 import java.util.Objects;
 
-/** A member's answer that it has not executed a call, or does not know whether it has. */
+/** A member's answer that it did not execute a call, or does not know whether it did. */
 public final class Refusal extends IOException {
     private static final long serialVersionUID = 1;
 
-    /** In the order of the protocol. */
+    /** The kind of refusal, in protocol order. */
     public enum Kind {
         NOT_PRIMARY,
         VIEW_CHANGING,
@@ -21,7 +21,7 @@ public final class Refusal extends IOException {
 
     public final Kind kind;
 
-    /** The address of the primary or the reason. It can be empty. */
+    /** The primary's address, or the reason for the refusal. May be empty. */
     public final String text;
 
     public Refusal(Kind kind, String text) {
@@ -38,12 +38,12 @@ public final class Refusal extends IOException {
         this.text = text;
     }
 
-    /** Whether every primary would repeat this refusal. */
+    /** Whether any primary would give the same refusal. */
     public boolean isFinal() {
         return kind == Kind.INVALID || kind == Kind.DENIED;
     }
 
-    /** Whether a quota or a limit on connections, sessions or watches is the cause. See spec/errors.txt. */
+    /** Whether the cause is a quota, or a limit on connections, sessions or watches. See spec/errors.txt. */
     public boolean isLimit() {
         return kind == Kind.INVALID
                 ? text.startsWith("the quota ")

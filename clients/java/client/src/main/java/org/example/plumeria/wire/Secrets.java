@@ -3,7 +3,7 @@ package org.example.plumeria.wire;
 import java.util.regex.MatchResult;
 import java.util.regex.Pattern;
 
-/** No message repeats a setting that has the form of a secret. spec/secrets.txt defines the forms. */
+/** Keeps settings that look like secrets out of messages. spec/secrets.txt defines the patterns. */
 final class Secrets {
     private static final Pattern FORMS =
             Pattern.compile("(?i)private key-----|secret_access_key|password=|:\\S*@|:/\\S*\\?|^[0-9a-f]{32,}$");
@@ -11,13 +11,13 @@ final class Secrets {
 
     private Secrets() {}
 
-    /** Whether the text has the form of a key, a token, a ticket or an address with a password. */
+    /** Whether the text looks like a key, a token, a ticket or an address with a password. */
     static boolean canBeSecret(String text) {
         return FORMS.matcher(text).find()
                 || LONG_WORD.matcher(text).results().map(MatchResult::group).anyMatch(Secrets::isRandom);
     }
 
-    /** Returns the text in quotes, unless it can be a secret. */
+    /** Returns the text in quotes, unless it could be a secret. */
     static String quoted(String text) {
         return canBeSecret(text) ? "<not shown: it can be a secret>" : "'" + text + "'";
     }

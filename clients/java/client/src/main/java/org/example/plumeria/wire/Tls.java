@@ -15,12 +15,12 @@ import javax.net.ssl.SSLParameters;
 import javax.net.ssl.SSLPeerUnverifiedException;
 import javax.net.ssl.SSLSocket;
 
-/** The source of a context for each connection, and the name of the cluster. */
+/** The supplier of an SSL context for each connection, and the cluster name. */
 public record Tls(Supplier<SSLContext> contexts, String cluster) {
-    /** Type of a DNS name among the alternative names of a certificate (RFC 5280). */
+    /** The type code for a DNS name in a certificate's subject alternative names (RFC 5280). */
     private static final Integer DNS_NAME = 2;
 
-    /** Refuses a name that no certificate can have. */
+    /** Rejects a name that cannot appear in a certificate. */
     public Tls {
         if (!cluster.matches("[\\p{L}\\p{N}_-]{1,63}(\\.[\\p{L}\\p{N}_-]{1,63})*")
                 || cluster.matches("(.*\\.)?-.*|.*-(\\..*)?")) {
@@ -31,15 +31,16 @@ public record Tls(Supplier<SSLContext> contexts, String cluster) {
     }
 
     SSLSocket secure(Socket socket, int port, MemberSet wanted) throws IOException {
-        // A member's certificate names its role, not its host.
+        // A member's certificate identifies its role, not its host.
         String name = "member." + cluster;
         SSLSocket secured = (SSLSocket) contexts.get().getSocketFactory().createSocket(socket, name, port, true);
         SSLParameters parameters = secured.getSSLParameters();
         parameters.setProtocols(new String[] {"TLSv1.3"});
-        // Members prefer these, so the JDK's default key shares would cost a round trip. It skips an unknown name.
+        // Members prefer these groups, so the JDK's default key shares would cost a round trip. The JDK skips unknown
+        // group names.
         parameters.setNamedGroups(new String[] {"X25519MLKEM768", "secp384r1"});
         parameters.setApplicationProtocols(wanted.protocols());
-        // Members allow an underscore, but the JDK's check of host names does not.
+        // Members allow underscores, but the JDK's host name check does not.
         boolean isHostName = !name.contains("_");
         if (isHostName) {
             parameters.setServerNames(List.of(new SNIHostName(name)));
@@ -49,7 +50,7 @@ public record Tls(Supplier<SSLContext> contexts, String cluster) {
         try {
             secured.startHandshake();
         } catch (SSLException e) {
-            // The JDK has no types for alerts.
+            // The JDK has no exception types for TLS alerts.
             if (String.valueOf(e.getMessage()).contains("no_application_protocol")) {
                 throw new IOException("the member declined the spare connection", e);
             }

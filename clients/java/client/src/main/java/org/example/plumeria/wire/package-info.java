@@ -1,4 +1,6 @@
-/** Internal: the bytes of docs/internals/client-protocol.md. The module does not export this package. */
+/**
+ * Internal: the wire format described in docs/internals/client-protocol.md. The module does not export this package.
+ */
 @NullMarked
 package org.example.plumeria.wire;
 

@@ -19,11 +19,11 @@ import org.example.plumeria.Guard;
 import org.example.plumeria.Plumeria;
 
 /**
- * Runs many clients with one lock each, for bench/run scale. bench/src/scale_bench/crowd_process.rs describes its
- * input and output. The addresses and the files for TLS come from the variables of lockctl.
+ * Runs many clients with one lock each, for bench/run scale. See bench/src/scale_bench/crowd_process.rs for its input
+ * and output. The addresses and TLS files come from the same environment variables that lockctl uses.
  */
 public final class Crowd {
-    /** Timeout of a connect and of an acquire. */
+    /** Timeout for connecting and for acquiring. */
     private static final Duration ANSWER_MAX = Duration.ofMinutes(2);
 
     private static final AtomicLong NAMES = new AtomicLong();
@@ -32,7 +32,10 @@ public final class Crowd {
 
     private Crowd() {}
 
-    /** Takes the number of clients, their lease, the time between two connects, and the outage grace. */
+    /**
+     * Runs the clients. The arguments are their number, their lease, the interval between connects, and the grace
+     * period.
+     */
     public static void main(String[] arguments) throws IOException, InterruptedException {
         if (arguments.length != 4) {
             throw new IllegalArgumentException("usage: Crowd CLIENTS LEASE_MS SPACING_US GRACE_MS");

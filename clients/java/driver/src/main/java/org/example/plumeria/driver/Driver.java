@@ -39,16 +39,16 @@ import org.example.plumeria.TransferUnknownException;
 import org.example.plumeria.UnavailableException;
 import org.example.plumeria.Watch;
 
-/** Executes the commands of tests/conformance/README.md, for the conformance suite and the fault campaign. */
+/** Executes the commands described in tests/conformance/README.md, for the conformance suite and the fault campaign. */
 public final class Driver {
     private static final Recorder RECORDER = new Recorder();
 
     private final Plumeria client;
     private final AtomicInteger losses;
     private final Map<String, Hold> holds = new ConcurrentHashMap<>();
-    /** The signal of a loss for each hold. */
+    /** Each hold's loss signal. */
     private final Map<String, CountDownLatch> signals = new ConcurrentHashMap<>();
-    /** The commands for each block of {@code enter} or {@code job}. */
+    /** The commands for each critical section started by {@code enter} or {@code job}. */
     private final Map<String, BlockingQueue<String>> blocks = new ConcurrentHashMap<>();
 
     private volatile Duration grace = Duration.ZERO;
@@ -98,7 +98,7 @@ public final class Driver {
                 case "lock_delay_ms" -> builder.lockDelay(millis(value));
                 case "connect_timeout_ms" -> builder.connectTimeout(millis(value));
                 case "listener" -> builder.listener(RECORDER.inMode(value));
-                case "grace_ms" -> {} // It is an option of each use.
+                case "grace_ms" -> {} // It is set per acquisition.
                 case "hook" ->
                     builder.onRevoke(lock -> Files.writeString(
                             Path.of(value), lock.name() + "\n", StandardOpenOption.CREATE, StandardOpenOption.APPEND));
@@ -181,7 +181,7 @@ public final class Driver {
             }
             case "valid" ->
                 "valid " + Objects.requireNonNull(holds.get(id)).validFor().toMillis();
-            // The signal comes on another thread, so it gets a moment to arrive.
+            // The signal is delivered on another thread, so give it a moment to arrive.
             case "signal" -> "signal " + Objects.requireNonNull(signals.get(id)).await(20, TimeUnit.MILLISECONDS);
             case "confirm" -> {
                 Objects.requireNonNull(holds.get(id)).confirm();
@@ -263,12 +263,12 @@ public final class Driver {
         });
     }
 
-    /** A call of the library that runs work as a block. */
+    /** A library call that runs work as a critical section. */
     private interface Block {
         void run(Request.Work<Guard, InterruptedException> work) throws InterruptedException;
     }
 
-    /** Returns the answer to the command that ends the block, or "skipped" if the work does not run. */
+    /** Returns the answer to the command that ends the critical section, or "skipped" if the work does not run. */
     private String runBlock(String id, Block block) throws InterruptedException {
         String[] answer = {"skipped"};
         Request.Work<Guard, InterruptedException> work = guard -> {
@@ -368,7 +368,7 @@ public final class Driver {
         return answer.toString();
     }
 
-    /** Java cannot signal its own process. So a shell waits, and does it as soon as its input ends. */
+    /** Java cannot signal its own process, so a waiting shell sends the signal as soon as its input is closed. */
     private String last(String name, int count) throws InterruptedException, IOException {
         Process killer = new ProcessBuilder(
                         "sh",

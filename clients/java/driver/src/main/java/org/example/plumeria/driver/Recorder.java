@@ -6,7 +6,10 @@ import java.util.concurrent.CopyOnWriteArrayList;
 import java.util.concurrent.Semaphore;
 import org.example.plumeria.Listener;
 
-/** The listener of the key {@code listener}. A faulty one throws at its first event, and blocks after its second. */
+/**
+ * The listener enabled by the {@code listener} key. A faulty one throws on its first event, and blocks after its
+ * second.
+ */
 final class Recorder implements Listener {
     private final List<String> words = new CopyOnWriteArrayList<>(List.of("events"));
     private volatile boolean isFaulty;

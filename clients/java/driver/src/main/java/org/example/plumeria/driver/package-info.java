@@ -1,4 +1,4 @@
-/** The driver for the tests of all libraries. */
+/** The Java driver for the tests that all libraries share. */
 @NullMarked
 package org.example.plumeria.driver;
 

@@ -14,9 +14,9 @@ import java.util.List;
 import java.util.Set;
 import org.jspecify.annotations.Nullable;
 
-/** A process of {@code lock-server dev}. It ends with its input, so also if the JVM dies. */
+/** A {@code lock-server dev} process. It exits when its input is closed, which also happens if the JVM dies. */
 final class Members {
-    /** The copy of the program from the class path, which lasts until the JVM exits. */
+    /** The binary extracted from the class path, which is kept until the JVM exits. */
     private static @Nullable Path unpacked;
 
     final int count;
@@ -59,7 +59,7 @@ final class Members {
         }
     }
 
-    /** contrib/server-packages puts the programs into the artifact. */
+    /** contrib/server-packages puts the binaries into the artifact. */
     private static synchronized String defaultProgram() throws IOException {
         if (unpacked == null) {
             String platform = System.getProperty("os.name") + "-"

@@ -44,7 +44,7 @@ public final class PlumeriaCluster
                 AfterAllCallback,
                 ParameterResolver {
     private final int members;
-    /** The open clients of parameters, each with the id of its test or class. */
+    /** The open clients that were injected as parameters, each with the id of its test or class. */
     private final Map<Plumeria, String> clients = new ConcurrentHashMap<>();
 
     private volatile boolean isStrict;
@@ -144,7 +144,7 @@ public final class PlumeriaCluster
         }
     }
 
-    /** A nested class has the extensions of the enclosing ones. */
+    /** A nested class inherits the extensions of its enclosing classes. */
     private static boolean isSpring(ExtensionContext context) {
         return AnnotationSupport.findRepeatableAnnotations(context.getTestClass(), ExtendWith.class).stream()
                         .flatMap(extensions -> Arrays.stream(extensions.value()))
@@ -159,7 +159,7 @@ public final class PlumeriaCluster
         for (Plumeria client : List.copyOf(clients.keySet())) {
             if (clients.getOrDefault(client, "").startsWith(context.getUniqueId())) {
                 clients.remove(client);
-                // A test may leave guards open, or the cluster stopped.
+                // A test may leave guards open or the cluster stopped.
                 client.loseLocks();
                 client.close();
             }

@@ -24,7 +24,7 @@ public final class RolledBackTransaction {
         TransactionSynchronizationManager.registerSynchronization(new Declaration());
     }
 
-    /** The starter looks for the name of this class, so an application without this module cannot declare anything. */
+    /** The starter looks for this class by name, so an application without this module cannot make the declaration. */
     private static final class Declaration implements TransactionSynchronization {
         @Override
         public void beforeCommit(boolean isReadOnly) {

@@ -12,18 +12,21 @@ import org.springframework.test.context.CacheAwareContextLoaderDelegate;
 import org.springframework.test.context.MergedContextConfiguration;
 import org.springframework.test.context.cache.DefaultCacheAwareContextLoaderDelegate;
 
-/** Pairs the contexts of a test class and of its nested classes with one cluster. Only this class needs spring-test. */
+/** Pairs the contexts of a test class and its nested classes with one cluster. Only this class needs spring-test. */
 final class SpringContexts {
     private static final String ENDPOINTS = "plumeria.endpoints";
     private static final CacheAwareContextLoaderDelegate CACHE = new DefaultCacheAwareContextLoaderDelegate();
-    /** The cluster of each context that a finished class has left in Spring's cache. */
+    /** The cluster for each context that a finished test class left in Spring's cache. */
     private static final Map<ConfigurableApplicationContext, Members> KEPT = new HashMap<>();
 
     final Members cluster;
     private final @Nullable String earlierEndpoints;
     private final Set<MergedContextConfiguration> configurations = new HashSet<>();
 
-    /** Takes the running cluster, else that of the class's cached context, else a new one. */
+    /**
+     * Uses the running cluster if there is one, then the cluster of the class's cached context, and otherwise a new
+     * one.
+     */
     SpringContexts(Class<?> test, @Nullable Members running, int count) {
         synchronized (KEPT) {
             Set<Members> unused = new HashSet<>(KEPT.values());
@@ -36,7 +39,7 @@ final class SpringContexts {
         earlierEndpoints = System.setProperty(ENDPOINTS, cluster.endpoints);
     }
 
-    /** Closes a cached context that has other endpoints, so that Spring loads it again. */
+    /** Closes a cached context that has different endpoints, so that Spring reloads it. */
     void prepare(Class<?> test) {
         synchronized (KEPT) {
             for (var level = configuration(test); level != null; level = level.getParent()) {

@@ -14,7 +14,9 @@ import org.springframework.transaction.PlatformTransactionManager;
 public final class FenceAutoConfiguration {
     FenceAutoConfiguration() {}
 
-    /** It is lazy, so that an application that does not use it starts with any transaction managers. */
+    /**
+     * The bean is lazy, so that an application that does not use it can start regardless of its transaction managers.
+     */
     @Bean
     @Lazy
     @ConditionalOnMissingBean

@@ -15,11 +15,11 @@ import org.hibernate.persister.entity.EntityPersister;
 import org.jspecify.annotations.Nullable;
 import org.springframework.transaction.IllegalTransactionStateException;
 
-/** Refuses to overwrite a row with a detached entity that has no version, because its values may predate the lock. */
+/** Refuses to overwrite a row with an unversioned detached entity, because its values may predate the lock. */
 final class FenceMergeCheck implements MergeEventListener {
-    /** Property of a session that is true during the work of a fenced transaction. */
+    /** A session property that is true while a fenced transaction's work is running. */
     private static final String FENCED = "plumeria.fenced";
-    /** Factories that have the listener. Hibernate has none for a single session. */
+    /** Factories that already have the listener. Hibernate has no per-session listeners. */
     private static final Set<SessionFactoryImplementor> FACTORIES = Collections.newSetFromMap(new WeakHashMap<>());
 
     static <T extends @Nullable Object> T during(SessionImplementor session, Supplier<T> work) {

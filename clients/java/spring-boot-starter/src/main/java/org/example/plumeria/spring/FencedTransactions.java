@@ -122,7 +122,7 @@ public final class FencedTransactions {
         return Fence.whenConfirmed(hold, () -> attempt(hold, work, followsOther));
     }
 
-    /** Whether a listener of a finished transaction calls. That transaction is still bound to the thread. */
+    /** Whether the caller is a listener of a finished transaction that is still bound to the thread. */
     private boolean isAfterCompletion() {
         return !TransactionSynchronizationManager.isSynchronizationActive()
                 && ((AbstractPlatformTransactionManager) manager).getTransactionSynchronization()
@@ -202,7 +202,7 @@ public final class FencedTransactions {
             throw new IllegalTransactionStateException(
                     "the transaction manager does not expose its JDBC connection; give it a HibernateJpaDialect");
         }
-        // The proxy gives each statement the rest of the transaction's timeout.
+        // The proxy applies the transaction's remaining timeout to each statement.
         try (Connection connection = new TransactionAwareDataSourceProxy(dataSource).getConnection()) {
             return Fence.within(connection, hold, db -> work.get());
         } catch (SQLException e) {

@@ -19,9 +19,11 @@ import org.springframework.transaction.IllegalTransactionStateException;
 import org.springframework.transaction.PlatformTransactionManager;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
-/** Keeps earlier reads out of a fenced transaction. With open-in-view, a persistence context lasts for a request. */
+/**
+ * Keeps earlier reads out of a fenced transaction. With open-in-view, a persistence context lasts for a whole request.
+ */
 record JpaContext(EntityManagerFactory factory, JpaDialect dialect, DataSource dataSource) {
-    /** An entity, and the state that the database had for it. */
+    /** An entity, and the state that was loaded for it from the database. */
     private record Loaded(Object entity, EntityPersister persister, List<Object> state) {
         boolean isChanged(SessionImplementor session) {
             Object[] current = persister.getValues(entity);
@@ -40,8 +42,8 @@ record JpaContext(EntityManagerFactory factory, JpaDialect dialect, DataSource d
     }
 
     /**
-     * Detaches all entities, unless the transaction gets a session of its own. Returns the work together with its checks
-     * and its flush.
+     * Detaches all entities, unless the transaction gets its own session. Returns the work, wrapped with its checks and
+     * a flush.
      */
     <T extends @Nullable Object> Supplier<T> forgetReads(Supplier<T> work, boolean getsOwnSession) {
         List<Loaded> detached = new ArrayList<>();
@@ -67,11 +69,14 @@ record JpaContext(EntityManagerFactory factory, JpaDialect dialect, DataSource d
         };
     }
 
-    /** Gives back the connection of a request's session, which would keep even a broken one for each retry. */
+    /**
+     * Releases the connection of a request's session, which would otherwise reuse it for every retry even if it is
+     * broken.
+     */
     void disconnect(Throwable cause) {
         try {
             SessionImplementor session = session();
-            // The connection of an enclosing transaction must stay.
+            // An enclosing transaction must keep its connection.
             if (session != null && !TransactionSynchronizationManager.hasResource(dataSource)) {
                 session.getJdbcCoordinator().getLogicalConnection().manualDisconnect();
             }

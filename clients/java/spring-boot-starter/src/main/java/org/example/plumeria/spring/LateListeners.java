@@ -20,12 +20,12 @@ import org.springframework.context.event.ContextClosedEvent;
 import org.springframework.core.Ordered;
 
 /**
- * Makes listeners from the beans of one type after all singletons exist, because those beans can depend on the client.
+ * Creates listeners from the beans of one type once all singletons exist, because those beans may depend on the client.
  * Earlier events wait in the client's queue.
  */
 final class LateListeners<T>
         implements SmartInitializingSingleton, DisposableBean, ApplicationListener<ContextClosedEvent>, Ordered {
-    /** The client is null until the starter has made it. */
+    /** The client is null until the starter has created it. */
     interface Factory<T> {
         Stream<? extends Listener> apply(ObjectProvider<T> beans, Supplier<@Nullable Plumeria> client);
     }
@@ -42,7 +42,7 @@ final class LateListeners<T>
         this.make = make;
     }
 
-    /** Without such a bean the client gets no listener, so its cached uses stay as fast as possible. */
+    /** Without such a bean, the client gets no listener, so cached acquisitions stay as fast as possible. */
     void addTo(Builder builder) {
         int count = BeanFactoryUtils.beanNamesForTypeIncludingAncestors(beans, type, true, false).length;
         for (int index = 0; index < count; index++) {
@@ -54,7 +54,9 @@ final class LateListeners<T>
         this.client = client;
     }
 
-    /** Spring Boot closes the registries at this event, so their last export needs the queued events before it. */
+    /**
+     * Spring Boot closes the registries on this event, so queued events must be delivered before their final export.
+     */
     @Override
     public void onApplicationEvent(ContextClosedEvent event) {
         Optional.ofNullable(client).ifPresent(Plumeria::flushEvents);

@@ -11,8 +11,8 @@ import org.springframework.context.ApplicationEventPublisher;
 import org.springframework.context.SmartLifecycle;
 
 /**
- * Reports the application as broken after an error has closed its client, so that its platform restarts it. It polls,
- * because a single notice could itself fail for lack of memory.
+ * Reports the application as broken once an error has closed its client, so that the platform restarts it. It polls,
+ * because a one-off notification could itself fail for lack of memory.
  */
 final class LivenessWatch implements SmartLifecycle {
     private static final long INTERVAL_NS = 1_000_000_000;

@@ -21,19 +21,23 @@ import org.example.plumeria.Listener;
 import org.example.plumeria.Plumeria;
 import org.jspecify.annotations.Nullable;
 
-/** Records the metrics that all libraries share (C15). A name is never a label, so their number is bounded. */
+/**
+ * Records the metrics that all libraries share (C15). Lock names are never used as labels, so cardinality is bounded.
+ */
 final class MetricsListener implements Listener {
     private static final Duration[] BUCKETS = LongStream.of(1, 5, 10, 50, 100, 500, 1000, 5000, 10_000, 60_000, 300_000)
             .mapToObj(Duration::ofMillis)
             .toArray(Duration[]::new);
 
-    /** The gauges of one export share a count of this age, in ns, because counting stops the client's other work. */
+    /**
+     * The gauges in one export reuse a count up to this old, in ns, because counting blocks the client's other work.
+     */
     private static final long COUNT_AGE_MAX = Duration.ofMillis(100).toNanos();
 
     private record Series(String metric, Kind kind, String prefix, String outcome) {}
 
     private final MeterRegistry registry;
-    /** The longest first. */
+    /** Sorted with the longest first. */
     private final List<String> prefixes;
 
     private final Map<Series, Timer> timers = new HashMap<>();
@@ -50,7 +54,7 @@ final class MetricsListener implements Listener {
         this.prefixes = prefixes.stream()
                 .sorted(Comparator.comparingInt(String::length).reversed())
                 .toList();
-        // A counter that begins at zero shows its first change as an increase.
+        // Starting a counter at zero makes its first change show up as an increase.
         Arrays.stream(Change.values()).forEach(this::counter);
         for (Kind kind : Kind.values()) {
             Stream.concat(prefixes.stream(), Stream.of("other")).distinct().forEach(prefix -> {

@@ -5,7 +5,7 @@ import org.example.plumeria.Plumeria;
 import org.springframework.boot.context.properties.bind.Binder;
 import org.springframework.core.env.Environment;
 
-/** The outage grace of the adapters. */
+/** The adapters' grace period setting. */
 final class OutageGraces {
     private OutageGraces() {}
 
@@ -15,7 +15,7 @@ final class OutageGraces {
                 .orElseGet(() -> Duration.ZERO);
     }
 
-    /** A wrong value must stop the start of the application, not its first task. The request is never sent. */
+    /** An invalid value must fail application startup, not the first task. The request is never sent. */
     static Duration checked(Plumeria client, Duration grace) {
         client.request("unused").outageGrace(grace);
         return grace;

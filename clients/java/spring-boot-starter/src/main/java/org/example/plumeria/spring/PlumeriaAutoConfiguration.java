@@ -38,7 +38,10 @@ import org.springframework.integration.support.locks.LockRegistry;
 public final class PlumeriaAutoConfiguration {
     PlumeriaAutoConfiguration() {}
 
-    /** Spring can destroy a scheduler of the application after this bean, so tasks may still run at that time. */
+    /**
+     * Spring may destroy one of the application's schedulers after this bean, so tasks may still be running at that
+     * point.
+     */
     @Bean(destroyMethod = "closeAfterBlocks")
     @ConditionalOnMissingBean
     Plumeria plumeria(
@@ -149,7 +152,9 @@ public final class PlumeriaAutoConfiguration {
     @ConditionalOnClass(LockRegistry.class)
     @ConditionalOnMissingBean(LockRegistry.class)
     static class ForIntegration {
-        /** In Spring Boot 3 the interface has no type parameter, and reflection fails on a signature that gives it one. */
+        /**
+         * In Spring Boot 3, the interface has no type parameter, and reflection fails on a signature that gives it one.
+         */
         @Bean
         @SuppressWarnings({"rawtypes", "UnnecessaryMethodReference"})
         LockRegistry plumeriaLockRegistry(Plumeria client, Environment environment) {
@@ -161,10 +166,10 @@ public final class PlumeriaAutoConfiguration {
         @Bean
         SmartInitializingSingleton plumeriaElectionPrefixCheck(ListableBeanFactory beans, Environment environment) {
             return () -> {
-                // The check must not create prototype beans, which can need arguments.
+                // The check must not create prototype beans, which may need arguments.
                 var elections = beans.getBeansOfType(LockRegistryLeaderInitiator.class, false, false);
                 for (var election : elections.values()) {
-                    // An election can have another registry, which only this private field shows.
+                    // An election may use a different registry, which is only visible through this private field.
                     var fields = new DirectFieldAccessor(election);
                     if (fields.isReadableProperty("locks")
                             && beans.getBean("plumeriaLockRegistry").equals(fields.getPropertyValue("locks"))) {

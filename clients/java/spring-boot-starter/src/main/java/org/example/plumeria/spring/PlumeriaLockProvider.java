@@ -27,7 +27,9 @@ import org.example.plumeria.TaskLock;
  * run, or that it can run again early, the cluster rejected its mark, so check this node's clock.
  */
 public final class PlumeriaLockProvider implements ExtensibleLockProvider {
-    /** The open locks that each thread has taken, the innermost first. Another thread can unlock them. */
+    /**
+     * The locks that each thread has acquired and not yet released, innermost first. Another thread may unlock them.
+     */
     private static final ThreadLocal<List<TaskLock>> OPEN = ThreadLocal.withInitial(CopyOnWriteArrayList::new);
 
     private final Plumeria client;
@@ -76,7 +78,7 @@ public final class PlumeriaLockProvider implements ExtensibleLockProvider {
     public Optional<SimpleLock> lock(LockConfiguration task) {
         Instant now = ClockProvider.now();
         Instant until = task.getLockAtLeastUntil();
-        // A program can use one configuration for all starts. The mark of its first start must not block later ones.
+        // An application may reuse one configuration for every run, so the first run's mark must not block later ones.
         Instant start = until.isAfter(now) ? until.minus(task.getLockAtLeastFor()) : now;
         List<TaskLock> open = OPEN.get();
         try {

@@ -8,7 +8,7 @@ import org.springframework.core.PriorityOrdered;
  * Makes {@code @SchedulerLock} enclose {@code @Transactional}, so that a task commits before it releases its lock. By
  * default, both advisors have the lowest precedence, and the one that is enabled first encloses the other.
  *
- * <p>This is {@link PriorityOrdered} because Spring already creates the advisors with the ordinary post-processors.
+ * <p>This is {@link PriorityOrdered} because Spring creates the advisors as early as the ordinary post-processors.
  */
 final class ShedLockOrder implements BeanPostProcessor, PriorityOrdered {
     /** The class is not public. */

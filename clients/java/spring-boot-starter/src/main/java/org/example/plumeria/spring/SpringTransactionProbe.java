@@ -10,10 +10,10 @@ import org.springframework.transaction.support.TransactionSynchronizationManager
 
 /** Exposes Spring's transactions to all clients. Applications do not use this class directly. */
 public final class SpringTransactionProbe implements TransactionProbe {
-    /** Only plumeria-junit has this class. */
+    /** This class only exists in plumeria-junit. */
     private static final String DECLARATION = "org.example.plumeria.junit.RolledBackTransaction$Declaration";
 
-    /** Only spring-test has this class. */
+    /** This class only exists in spring-test. */
     private static final String TEST_TRANSACTION = "org.springframework.test.context.transaction.TestTransaction";
 
     private static final boolean HAS_TRANSACTIONS = SpringTransactionProbe.class
@@ -49,7 +49,7 @@ public final class SpringTransactionProbe implements TransactionProbe {
         }
     }
 
-    /** Spring still reports an active transaction during {@code afterCommit}, so only the stack shows that phase. */
+    /** Spring still reports an active transaction during {@code afterCommit}, so only the stack reveals that phase. */
     private static boolean isAfterCommit() {
         return StackWalker.getInstance()
                 .walk(frames -> frames.filter(
@@ -67,8 +67,8 @@ public final class SpringTransactionProbe implements TransactionProbe {
     }
 
     /**
-     * Whether Spring Integration is unlocking a lock for itself. Components such as its aggregator do so inside the
-     * caller's transaction with every registry, and the application cannot change that.
+     * Whether Spring Integration is releasing a lock that it took for itself. Components such as its aggregator do this
+     * inside the caller's transaction with any registry, and the application cannot change that.
      */
     private static boolean isUnlockOfIntegration() {
         return StackWalker.getInstance()
@@ -96,8 +96,8 @@ public final class SpringTransactionProbe implements TransactionProbe {
     /** Only this class and {@link Commit} need the optional dependency. */
     private static final class TransactionalMethod {
         /**
-         * Whether the innermost {@code @Transactional} method has begun a transaction, which it commits on return. One
-         * that has only joined may be part of a test that rolls back. A method's callbacks run outside of it.
+         * Whether the innermost {@code @Transactional} method started a transaction, which it will commit on return. A
+         * method that merely joined one may be part of a test that rolls back. A method's callbacks run outside it.
          */
         static boolean willCommit() {
             try {

@@ -16,15 +16,16 @@ import org.springframework.transaction.UnexpectedRollbackException;
 import org.springframework.transaction.interceptor.TransactionAspectSupport;
 import org.springframework.transaction.support.TransactionSynchronizationManager;
 
-/** Takes the place of a fenced transaction inside a transaction that a test has declared as rolled back. */
+/** Stands in for a fenced transaction inside a transaction that a test has declared it will roll back. */
 final class TestSavepoint {
     private static final ThreadLocal<Boolean> IS_OPEN = ThreadLocal.withInitial(() -> false);
 
     private TestSavepoint() {}
 
     /**
-     * Whether the transaction is the test's, and no fenced block or {@code @Transactional} method encloses the call.
-     * Spring shows neither the propagation of such a method nor a {@code TransactionTemplate} that has joined.
+     * Whether the transaction belongs to the test, and no fenced transaction or {@code @Transactional} method encloses
+     * the call. Spring exposes neither such a method's propagation nor whether a {@code TransactionTemplate} has
+     * joined.
      */
     static boolean isAllowed(DataSource dataSource) {
         return new SpringTransactionProbe().isOfTest()

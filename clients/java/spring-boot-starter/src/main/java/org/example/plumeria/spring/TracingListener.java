@@ -6,7 +6,9 @@ import org.example.plumeria.InUseException;
 import org.example.plumeria.Listener;
 import org.jspecify.annotations.Nullable;
 
-/** Adds each wait to the caller's trace. It begins no trace, because a candidate for leadership would make many. */
+/**
+ * Adds each wait to the caller's trace. It never starts a trace, because a leader election candidate would create many.
+ */
 record TracingListener(Tracer tracer) implements Listener {
     @Override
     public void onUse(Listener.Use use) {}

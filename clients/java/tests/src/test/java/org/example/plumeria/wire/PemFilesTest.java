@@ -20,7 +20,7 @@ import org.junit.jupiter.api.io.TempDir;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.MethodSource;
 
-/** The samples of spec/pem.txt. Each character of a text here stands for one byte. */
+/** Tests the samples in spec/pem.txt. Each character in these strings stands for one byte. */
 class PemFilesTest {
     private static final Path SPEC = Path.of("../../../spec/pem.txt");
 

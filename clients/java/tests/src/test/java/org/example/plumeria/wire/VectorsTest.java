@@ -40,7 +40,7 @@ import org.example.plumeria.wire.Answers.Written;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 
-/** The frames that the Rust code has written. */
+/** Tests against frames written by the Rust code. */
 class VectorsTest {
     private static final int ROUNDS = "1".equals(System.getenv("PLUMERIA_LONG_TESTS")) ? 100_000 : 10_000;
 
@@ -87,7 +87,7 @@ class VectorsTest {
                 Command.cancel("a", 127),
                 Command.release("a", TOKEN),
                 Command.releaseAndRequeue("ö", TOKEN, false),
-                // The client sends no downgrade.
+                // The client never sends a downgrade.
                 new Command(out -> out.number(3).text("a").number(TOKEN)),
                 Command.acquireAll(List.of(new Command.Wanted("a", true), new Command.Wanted("b", false))),
                 Command.acquirePermit("a", 0xffff_ffffL, 2, true),
@@ -128,7 +128,7 @@ class VectorsTest {
         return Arrays.copyOfRange(frame, 4, frame.length);
     }
 
-    /** Each vector can be used once, so that the test sees those that it has missed. */
+    /** Each vector can only be used once, so that the test can tell which ones it missed. */
     private Object answer(String name) throws IOException {
         String vector = name.equals("dropped") ? name : "answer/" + name;
         return decode(callOf(vector), body(vectors.remove(vector)));
@@ -228,7 +228,7 @@ class VectorsTest {
         assertEquals(Set.of(), vectors.keySet());
     }
 
-    /** The system property {@code fuzz.seed} selects other inputs. */
+    /** Set the {@code fuzz.seed} system property to get different inputs. */
     @Test
     void aDamagedFrameGivesAnAnswerOrAnIOException() {
         Random random = new Random(Long.getLong("fuzz.seed", 1));
