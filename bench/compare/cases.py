@@ -61,7 +61,7 @@ class Cases:
         return 0.1 if self.is_quick else 1
 
     def server(self) -> Iterator[Row]:
-        clusters = self.beside_valkey("waits")
+        clusters = self.systems_with_valkey("waits")
         if former := self.former_programs:
             clusters[FORMER] = partial(Plumeria, self.data, former)
             clusters[FORMER_SECURE] = partial(Plumeria, self.data, former, True)
@@ -76,7 +76,7 @@ class Cases:
             safe = "waits" if language in ("Python", "Java") else "redlock"
             # These runtimes need a warm-up for their JIT compilers.
             warm_up = {"Java": 15, "Node": 12}.get(language, 1)
-            clusters = self.beside_valkey(safe).items()
+            clusters = self.systems_with_valkey(safe).items()
             yield Row(name, {c: self.loaded(new, load, warm_up) for c, new in clusters})
 
     def cached(self) -> Iterator[Row]:
@@ -86,7 +86,7 @@ class Cases:
 
     def services(self) -> Iterator[Row]:
         go = self.programs / "go"
-        clusters = self.with_consensus() | {
+        clusters = self.consensus_systems() | {
             SAFE: partial(Valkey, self.data, self.peers, "redlock"),
             ALONE: partial(Valkey, self.data, self.peers, "alone"),
         }
@@ -112,7 +112,7 @@ class Cases:
                 workers = Workers(stack, stack.enter_context(new()), load)
                 return workers.fail_primary(how)
 
-        everyone = self.with_consensus().items()
+        everyone = self.consensus_systems().items()
         for name, how, work in (
             (KILLED, signal.SIGKILL, "failover"),
             (HUNG, signal.SIGSTOP, "failover"),
@@ -121,13 +121,17 @@ class Cases:
         ):
             # Only Plumeria caches locks.
             able = [(c, new) for c, new in everyone if c == OURS or work != "revoke"]
-            columns = {c: each_time(partial(fail, new, how, work)) for c, new in able}
+            columns = {
+                c: cluster_per_trial(partial(fail, new, how, work)) for c, new in able
+            }
             yield Row(name, columns, (3, 3))
 
     def former(self) -> Iterator[Row]:
         if self.former_programs:
             versions = {OURS: self.programs, FORMER: self.former_programs}.items()
-            trials = {c: each_time(partial(self.lockctl, dir)) for c, dir in versions}
+            trials = {
+                c: cluster_per_trial(partial(self.lockctl, dir)) for c, dir in versions
+            }
             yield Row(LOCKCTL, trials, (11, 11))
             teams: dict[str, Setup] = {c: partial(self.teams, d) for c, d in versions}
             yield Row(TEAMS, teams, (11, 11))
@@ -135,7 +139,7 @@ class Cases:
     def ours(self, secure: bool = False) -> Cluster:
         return Plumeria(self.data, self.programs, secure)
 
-    def beside_valkey(self, safe: str) -> dict[str, New]:
+    def systems_with_valkey(self, safe: str) -> dict[str, New]:
         valkey = partial(Valkey, self.data, self.peers)
         return {
             OURS: self.ours,
@@ -145,7 +149,7 @@ class Cases:
             ALONE: partial(valkey, "alone"),
         }
 
-    def with_consensus(self) -> dict[str, New]:
+    def consensus_systems(self) -> dict[str, New]:
         return {
             OURS: self.ours,
             ETCD: partial(Etcd, self.data, self.peers),
@@ -202,6 +206,6 @@ class Cases:
         return trial
 
 
-def each_time(trial: Trial) -> Setup:
+def cluster_per_trial(trial: Trial) -> Setup:
     """The setup for a trial that starts its own cluster."""
     return lambda _: trial

@@ -81,7 +81,7 @@ def measure(plan: Plan) -> list[Result]:
         return []
 
 
-def in_processes(batch: list[Plan], parallel: int) -> list[list[Result]]:
+def run_in_processes(batch: list[Plan], parallel: int) -> list[list[Result]]:
     with PROCESSES.Pool(parallel, maxtasksperchild=1) as pool:
         results = pool.map(measure, batch, chunksize=1)
         # Exiting the context would interrupt the idle processes.
@@ -144,8 +144,8 @@ def main() -> int:
     all_plans.sort(key=lambda it: not CASES[it.case].is_long)
     light = [plan for plan in all_plans if not CASES[plan.case].is_heavy]
     heavy = [plan for plan in all_plans if CASES[plan.case].is_heavy]
-    runs = in_processes(light, options.parallel)
-    runs += in_processes(heavy, 1)
+    runs = run_in_processes(light, options.parallel)
+    runs += run_in_processes(heavy, 1)
     print(table([result for run in runs for result in run]))
     if failed := runs.count([]):
         print(f"{failed} of {len(runs)} runs failed, and are missing from the table.")

@@ -82,7 +82,7 @@ def growth(results: Results, key: str) -> Values:
     }
 
 
-def beside_peer(row: dict[str, Cell], peer: str) -> Values:
+def values_with_peer(row: dict[str, Cell], peer: str) -> Values:
     """lockctl starts a process per step, so it is only compared with etcdctl."""
     ours = ["lockctl"] if peer == "etcdctl" else [*LIBRARIES, "http"]
     return {i: row[i].cost / row[peer].cost for i in ours if i in row and peer in row}
@@ -121,7 +121,7 @@ def goals(results: Results) -> Iterator[tuple[str, float, Values]]:
     }
     yield "p99 delay that the most watches add, in ms", 10, added
     yield "CPU time on a busy / quiet host", 1.3, growth(results, "cpu")
-    yield "`lockctl run` / `etcdctl lock`", 0.5, beside_peer(plain, "etcdctl")
+    yield "`lockctl run` / `etcdctl lock`", 0.5, values_with_peer(plain, "etcdctl")
     for key in results:
         if key not in ("try-writer", "watches", "cpu"):
             yield f"{key}: large / small", 2, growth(results, key)
@@ -157,10 +157,10 @@ def report(results: Results, interfaces: list[str]) -> str:
         "Goals": markdown(["goal", "at most", "result"], list(judged(results))),
         "Slowest beside a plain acquire": worst(ratios),
         "Slowest beside etcd": worst(
-            {name: beside_peer(row, "etcd") for name, row in rows.items()}
+            {name: values_with_peer(row, "etcd") for name, row in rows.items()}
         ),
         "Slowest beside PostgreSQL, whose locks are not replicated or durable": worst(
-            {name: beside_peer(row, "postgresql") for name, row in rows.items()}
+            {name: values_with_peer(row, "postgresql") for name, row in rows.items()}
         ),
         "Failures": "\n".join(
             f"- {name}, {interface}: {cell.failure}"

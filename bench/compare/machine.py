@@ -32,7 +32,7 @@ def flush_ms(directory: Path) -> float:
     return statistics.median(times) * 1000
 
 
-def forget_cached(directory: Path) -> None:
+def evict_from_page_cache(directory: Path) -> None:
     for path in filter(Path.is_file, directory.rglob("*")):
         with path.open("rb") as file:
             os.fsync(file)

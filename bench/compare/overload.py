@@ -16,7 +16,7 @@ import overload_report
 from busy_host import can_set_quotas, cpu_quota
 from holders import Holders, SecureCluster, SecureEtcd, SecurePlumeria
 from overload_report import Load
-from pauses import SETTLE_S, our_clusters, progress
+from pauses import SETTLE_S, plumeria_clusters, progress
 from report import markdown
 from workers import TIMEOUT_S
 
@@ -103,7 +103,7 @@ def process(stack: ExitStack, cluster: SecurePlumeria, options: Options) -> str:
 
 def compare_arrivals(options: Options) -> None:
     """The quotas isolate the systems from each other, so they run side by side."""
-    clusters: list[SecureCluster] = list(our_clusters(options.folders))
+    clusters: list[SecureCluster] = list(plumeria_clusters(options.folders))
     if not options.no_etcd:
         data = Path(tempfile.gettempdir())
         clusters.append(SecureEtcd(data, options.peers, options.folders[0].resolve()))
@@ -117,7 +117,7 @@ def compare_process(options: Options) -> None:
     """Only one cluster runs at a time, so all accepted connections are its own."""
     rows = []
     for _ in range(options.rounds):
-        for cluster in our_clusters(options.folders):
+        for cluster in plumeria_clusters(options.folders):
             with ExitStack() as stack:
                 stack.enter_context(cluster)
                 result = process(stack, cluster, options)

@@ -24,7 +24,7 @@ Results = dict[str, list[Load]]
 Figure = Callable[[Load], float]
 
 
-def by_multiple(loads: list[Load], figure: Figure) -> dict[int, list[float]]:
+def by_load_multiple(loads: list[Load], figure: Figure) -> dict[int, list[float]]:
     values: dict[int, list[float]] = {}
     for load in loads:
         values.setdefault(load.multiple, []).append(figure(load))
@@ -42,9 +42,11 @@ def summary(values: list[float], digits: int) -> str:
 def table(results: Results) -> str:
     rows = []
     for system, loads in results.items():
-        lost = by_multiple(loads, lambda it: it.lost)
-        views = by_multiple(loads, lambda it: it.views)
-        for multiple, admitted in by_multiple(loads, lambda it: it.admitted).items():
+        lost = by_load_multiple(loads, lambda it: it.lost)
+        views = by_load_multiple(loads, lambda it: it.views)
+        for multiple, admitted in by_load_multiple(
+            loads, lambda it: it.admitted
+        ).items():
             arriving = f"{multiple * loads[0].capacity:.1f}"
             cells = [summary(admitted, 1), summary(lost[multiple], 0)]
             name = f"{system}, {multiple} ×"

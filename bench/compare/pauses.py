@@ -120,7 +120,9 @@ def under_quota(
     )
 
 
-def slow_return(stack: ExitStack, cluster: SecureCluster, options: Options) -> str:
+def slow_reconnect_storm(
+    stack: ExitStack, cluster: SecureCluster, options: Options
+) -> str:
     """The primary dies, and the others get only as much CPU time as it used.
 
     With their grace period, holders lose a lock only if the cluster ends the session.
@@ -165,7 +167,7 @@ class Disturbance:
                 yield cluster.name, self.measure(stack, cluster, options)
 
     def clusters(self, options: Options) -> Iterator[SecureCluster]:
-        yield from our_clusters(options.folders)
+        yield from plumeria_clusters(options.folders)
         if self.with_etcd and not options.no_etcd:
             data = Path(tempfile.gettempdir())
             yield SecureEtcd(data, options.peers, options.folders[0].resolve())
@@ -187,7 +189,7 @@ class Failover:
         """Yields the name and the result of each system."""
         with ExitStack() as stack:
             clients: dict[SecurePlumeria, Holders] = {}
-            for cluster in our_clusters(options.folders):
+            for cluster in plumeria_clusters(options.folders):
                 start(stack, cluster, case, options)
                 Holders(stack, cluster, "held", options.holders or HOLDERS)
                 clients[cluster] = Holders(stack, cluster, "measured")
@@ -276,7 +278,7 @@ CASES: dict[str, Disturbance | Failover] = {
     "quota-grace": Disturbance(
         partial(under_quota, grace_s=GRACE_S), needs_cgroup=True
     ),
-    "return": Disturbance(slow_return, needs_cgroup=True),
+    "return": Disturbance(slow_reconnect_storm, needs_cgroup=True),
     "hang": Failover(signal.SIGSTOP),
     "hang-short": Failover(signal.SIGSTOP, SHORT_PAUSE_S),
     "hang-long": Failover(signal.SIGSTOP, LONG_PAUSE_S),
@@ -289,7 +291,7 @@ CASES: dict[str, Disturbance | Failover] = {
 }
 
 
-def our_clusters(directories: list[Path]) -> Iterator[SecurePlumeria]:
+def plumeria_clusters(directories: list[Path]) -> Iterator[SecurePlumeria]:
     for directory in directories:
         yield SecurePlumeria(Path(tempfile.gettempdir()), directory.resolve())
 

@@ -62,7 +62,7 @@ def probes() -> list[str]:
     return [address.replace("127.0.0.1", "[::1]") for address in addresses(MEMBERS)]
 
 
-class OurMembers(Plumeria):
+class PlumeriaMembers(Plumeria):
     def __init__(self, data: Path, programs: Path, mode: str, memory: Path) -> None:
         super().__init__(data, programs)
         self.mode, self.memory, self.http = mode, memory / self.dir.name, probes()
@@ -109,7 +109,7 @@ class OurMembers(Plumeria):
 
     def restart_host(self, member: int) -> None:
         """Mapped memory stands in for persistent memory, so it is kept."""
-        machine.forget_cached(self.dir / str(member))
+        machine.evict_from_page_cache(self.dir / str(member))
         if self.mode == "ring":
             shutil.rmtree(self.memory / str(member))
 
@@ -130,7 +130,7 @@ class EtcdMembers(Etcd):
         return [*super().command(member), probe]
 
     def restart_host(self, member: int) -> None:
-        machine.forget_cached(self.dir / str(member))
+        machine.evict_from_page_cache(self.dir / str(member))
 
     def fill(self, locks: int, stack: ExitStack, programs: Path) -> None:
         primary = self.endpoints[self.primary]
@@ -150,7 +150,7 @@ class EtcdMembers(Etcd):
         return None
 
 
-Members = OurMembers | EtcdMembers
+Members = PlumeriaMembers | EtcdMembers
 
 
 def limit_link(is_slow: bool) -> None:
@@ -203,7 +203,9 @@ def restart(
     return seconds, sent, cluster.skipped_bytes(victim)
 
 
-def compare(cluster: OurMembers, client: Workers, former: Path, rounds: int) -> None:
+def compare(
+    cluster: PlumeriaMembers, client: Workers, former: Path, rounds: int
+) -> None:
     """Two versions take turns restarting on the same store."""
     times: dict[Path, list[float]] = {former: [], cluster.programs: []}
     for cluster.programs in [*times] * rounds:
@@ -246,7 +248,7 @@ def measure(
         for locks in sizes:
             limit_link(False)
             cluster.fill(locks, stack, programs)
-            if former and isinstance(cluster, OurMembers):
+            if former and isinstance(cluster, PlumeriaMembers):
                 compare(cluster, one, former, rounds)
             limit_link(True)
             for is_cold in (False, True):
@@ -294,7 +296,11 @@ def main() -> None:
         memory = Path(directory)
         clusters: dict[str, Callable[[], Members]] = {
             name: partial(
-                OurMembers, memory if name == IN_MEMORY else out, programs, mode, memory
+                PlumeriaMembers,
+                memory if name == IN_MEMORY else out,
+                programs,
+                mode,
+                memory,
             )
             for name, mode in MODES.items()
         }

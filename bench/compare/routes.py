@@ -47,7 +47,7 @@ def direct(stack: ExitStack, cluster: RoutedCluster) -> str:
 
 
 def haproxy(stack: ExitStack, cluster: RoutedCluster) -> str:
-    config = re.sub(r"maxconn \d+", f"maxconn {SLOTS}", from_manual("text"))
+    config = re.sub(r"maxconn \d+", f"maxconn {SLOTS}", code_block_from_manual("text"))
     (PRIVATE / "haproxy.cfg").write_text(config)
     start(stack, ["haproxy", "-db", "-f", PRIVATE / "haproxy.cfg"])
     return wait_for_port(FRONT, FORWARDING_PORT)
@@ -59,7 +59,7 @@ def nginx(stack: ExitStack, cluster: RoutedCluster) -> str:
     head = f"load_module {module};\n" if module.exists() else ""
     head += "daemon off; master_process off; pid nginx.pid;\n"
     head += f"events {{ worker_connections {2 * SLOTS}; }}\n"
-    (PRIVATE / "nginx.conf").write_text(head + from_manual("nginx"))
+    (PRIVATE / "nginx.conf").write_text(head + code_block_from_manual("nginx"))
     start(stack, ["nginx", "-e", "stderr", "-p", PRIVATE, "-c", "nginx.conf"])
     return wait_for_port(FRONT, FORWARDING_PORT)
 
@@ -85,7 +85,7 @@ def tunnel(stack: ExitStack, cluster: RoutedCluster) -> str:
     return wait_for_port(FRONT, FORWARDING_PORT)
 
 
-def from_manual(language: str) -> str:
+def code_block_from_manual(language: str) -> str:
     """The first block of this language on the page about load balancers."""
     command = [str(SAMPLES), "--first", "docs/operate/addresses.md", language]
     return subprocess.check_output(command, text=True)

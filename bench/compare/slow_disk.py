@@ -54,7 +54,7 @@ def describe(programs: Path) -> str:
         probe, size = directory / "probe", ["bs=1M", "status=none"]
         began = time.monotonic()
         run("dd", "if=/dev/zero", f"of={probe}", f"count={PROBE_MIB}", *size)
-        machine.forget_cached(directory)
+        machine.evict_from_page_cache(directory)
         written = time.monotonic()
         run("dd", f"if={probe}", "of=/dev/null", *size)
         times = (written - began, time.monotonic() - written)

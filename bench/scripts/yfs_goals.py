@@ -66,7 +66,7 @@ class Cluster:
 
         return sum(map(of, self.members.values())), sum(map(of, self.mounts))
 
-    def wait_until_tidy(self, size: int) -> None:
+    def wait_until_stored_in_extents(self, size: int) -> None:
         """Waits until the only file, which has this size, is stored entirely in extents."""
         while (space := self.status()["space"])["extent_used_bytes"] < size or space["disk_used_bytes"] > size * 1.002:
             time.sleep(1)
@@ -228,7 +228,7 @@ def random_writes(program: Path, directory: Path, scale: float) -> None:
                 os.pwrite(expected.fileno(), block, offset)
             os.fsync(file.fileno())
         written = time.monotonic()
-        cluster.wait_until_tidy(size)
+        cluster.wait_until_stored_in_extents(size)
         changed = tidy = time.monotonic()
         used, cpu = 0, sum(cluster.cpu_seconds()) - cpu_before
         while time.monotonic() - changed < 15:
@@ -265,7 +265,7 @@ def bucket_writes(program: Path, directory: Path, scale: float) -> None:
             with open(cluster.one / "file", "wb", buffering=0) as file:
                 file.writelines(os.urandom(MIB) for _ in range(size // MIB))
                 os.fsync(file.fileno())
-            cluster.wait_until_tidy(size)
+            cluster.wait_until_stored_in_extents(size)
             # The other mount has nothing in its cache, even if the file is small.
             with open(cluster.other / "file", "r+b", buffering=0) as file:
                 began, before, count = time.monotonic(), traffic(), 0
@@ -273,7 +273,7 @@ def bucket_writes(program: Path, directory: Path, scale: float) -> None:
                     os.pwrite(file.fileno(), dice.randbytes(4096), dice.randrange(size // 4096) * 4096)
                     count += 1
                 os.fsync(file.fileno())
-            cluster.wait_until_tidy(size)
+            cluster.wait_until_stored_in_extents(size)
             seconds, after = time.monotonic() - began, traffic()
     print(
         f"{count:,} random writes to {size // MIB} MiB in a bucket: {count / seconds:.0f} a second with their tidying; "

@@ -22,13 +22,13 @@ const RECORDED: &str = "tests/acquire-costs.txt";
 const TOLERANCE: f64 = 1.15;
 const PROGRAM: &str = env!("CARGO_BIN_EXE_acquire-costs");
 /// Number of signals sent before each acquire.
-const SIGNALS_EACH: usize = 2;
+const SIGNALS_PER_ACQUIRE: usize = 2;
 /// Number of acquires whose system calls are counted together, and the number of such groups.
 const GROUP: usize = 25;
 const GROUPS: usize = 8;
 /// Number of acquires whose instructions are counted.
-const STEPPED: usize = 20;
-const STEPPED_SIGNALS: usize = STEPPED * SIGNALS_EACH;
+const STEPPED_ACQUIRES: usize = 20;
+const STEPPED_SIGNALS: usize = STEPPED_ACQUIRES * SIGNALS_PER_ACQUIRE;
 
 type Costs = BTreeMap<String, f64>;
 
@@ -57,7 +57,7 @@ fn system_calls() -> f64 {
         if line.contains("--- SIGWINCH") {
             signals += 1;
         } else if signals > 0 && !line.contains("resumed>") {
-            calls[(signals - 1) / SIGNALS_EACH / GROUP] += 1;
+            calls[(signals - 1) / SIGNALS_PER_ACQUIRE / GROUP] += 1;
         }
     }
     // The calls after the last signal include the process's shutdown.
@@ -71,7 +71,8 @@ fn system_calls() -> f64 {
 /// time.
 fn instructions() -> f64 {
     let mut command = Command::new(PROGRAM);
-    let child = command.args(["--cached", "--mark", &format!("--acquires={STEPPED}")]).stdout(Stdio::null()).spawn();
+    let child =
+        command.args(["--cached", "--mark", &format!("--acquires={STEPPED_ACQUIRES}")]).stdout(Stdio::null()).spawn();
     let pid = Pid::from_raw(child.expect("the program starts").id().try_into().expect("a process id"));
     ptrace::seize(pid, ptrace::Options::empty()).expect("a process may trace its children");
     let mut steps = Vec::new();

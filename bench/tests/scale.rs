@@ -8,7 +8,7 @@ use plumeria_tests::program::expect_success;
 
 #[test]
 #[ignore = "slow, so .ci/full runs it"]
-fn a_small_benchmark_measures_every_figure_and_loses_no_lock() {
+fn a_small_benchmark_reports_every_result_and_loses_no_lock() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_scale-bench"));
     command.arg("--case=locks");
     command.args(["--sessions=8", "--locks-each=100", "--doomed-locks=2000", "--lease-seconds=60", "--log-mib=4"]);
@@ -46,7 +46,7 @@ fn clients_within_the_limit_keep_their_locks_and_those_beyond_it_are_refused() {
 
 #[test]
 #[ignore = "slow, so .ci/full runs it"]
-fn many_clients_with_tls_keep_their_locks_in_failovers_a_restart_and_a_rush() {
+fn many_tls_clients_keep_their_locks_through_failovers_a_restart_and_a_connection_storm() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_scale-bench"));
     command.args(["--case=tls,cold,rush", "--clients=1200", "--kills=1", "--watch-seconds=1", "--pause-seconds=10"]);
     let table = expect_success(&mut command);

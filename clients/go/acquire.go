@@ -95,7 +95,7 @@ func (o options) check() error {
 	if err := o.caching.check(); err != nil {
 		return err
 	} else if o.maxWait < 0 {
-		return negative("MaxWait", readable(o.maxWait))
+		return negativeValueError("MaxWait", readable(o.maxWait))
 	} else if o.allowed&allowsUnknown != 0 {
 		return invalid(`Allow was given an unknown warning; use plumeria.NoTable ("no-table")`)
 	}
@@ -234,7 +234,7 @@ func (c *Client) acquire(ctx context.Context, wanted []wantedLock, o options) (*
 		return guard, nil
 	}
 	if o.isTry && !o.isJob() && errors.Is(err, ErrInUse) {
-		sleep(c.context, c.refusals.pauseOf(wanted[0].name, time.Now()))
+		sleep(c.context, c.refusals.delayAfterRefusal(wanted[0].name, time.Now()))
 	}
 	find := func(ctx context.Context, s *session) (blockers, error) { return s.blockersOfLocks(ctx, wanted) }
 	return nil, c.withHolder(ctx, o, err, find)
@@ -254,7 +254,7 @@ func (c *Client) acquireUncached(ctx context.Context, wanted []wantedLock, o opt
 	g := gate{mayPass: !o.isSection}
 	o.beginTry(c)
 	if o.isTry {
-		o.try = tryOfLocks(wanted, o)
+		o.try = newLockTry(wanted, o)
 		defer c.lineage.addTry(o.try)()
 	}
 	searchTimeout := func() time.Duration { return o.searchTimeout(ctx, c) }
@@ -269,8 +269,8 @@ func (s *session) acquireCached(ctx context.Context, wanted wantedLock, o *optio
 	s.enter()
 	defer s.mu.Unlock()
 	l := s.locks[wanted.name]
-	o.isOfHook = s.isCallOfHook(flushed)
-	if !s.servesAtOnce(l, wanted.mode, o.caching) || s.refuses(*o) || len(s.staleSections[wanted.name]) > 0 {
+	o.isOfHook = s.isCalledFromHook(flushed)
+	if !s.canStartImmediately(l, wanted.mode, o.caching) || s.refuses(*o) || len(s.staleSections[wanted.name]) > 0 {
 		return nil
 	}
 	if s.config.Listener != nil {
@@ -279,12 +279,12 @@ func (s *session) acquireCached(ctx context.Context, wanted wantedLock, o *optio
 	guard := &Guard{hold: new(hold)}
 	guard.use(l, wanted.mode, o.caching)
 	s.beginAcquisition(guard.hold, *o)
-	guard.handOut(guard)
+	guard.trackHandle(guard)
 	return guard
 }
 
-// servesAtOnce reports whether a user can start without joining the queue of l, which may be nil.
-func (s *session) servesAtOnce(l *lock, mode Mode, caching Caching) bool {
+// canStartImmediately reports whether a user can start without joining the queue of l, which may be nil.
+func (s *session) canStartImmediately(l *lock, mode Mode, caching Caching) bool {
 	return l != nil && s.isLive && l.waiters.Len() == 0 && l.admits(mode, caching) && l.grant.demand == demandNothing
 }
 
@@ -322,7 +322,7 @@ func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options, g
 	s.enter()
 	defer s.mu.Unlock()
 	for {
-		if o.isOfHook = s.isCallOfHook(flushed); s.refuses(o) {
+		if o.isOfHook = s.isCalledFromHook(flushed); s.refuses(o) {
 			return nil, s.refusesUsers
 		}
 		if lost, name := s.staleSectionBefore(wanted, g); lost != nil {
@@ -341,7 +341,7 @@ func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options, g
 		switch err {
 		case nil:
 			guard := &Guard{hold: h}
-			h.handOut(guard)
+			h.trackHandle(guard)
 			return guard, nil
 		case errBehindStaleSection, errAgainstStaleSection:
 			g.isUnrelated = err == errAgainstStaleSection
@@ -361,7 +361,7 @@ func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flus
 	}
 	name := wanted[0].name
 	mode := wanted[0].mode
-	if l := s.locks[name]; len(wanted) == 1 && s.servesAtOnce(l, mode, o.caching) {
+	if l := s.locks[name]; len(wanted) == 1 && s.canStartImmediately(l, mode, o.caching) {
 		h := new(hold)
 		h.use(l, mode, o.caching)
 		s.beginAcquisition(h, o)
@@ -372,7 +372,7 @@ func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flus
 		case l == nil:
 		case o.isJob() && !l.isHeldByRun():
 			// A job waits for any other local user.
-		case o.isTry && l.isUsedAgainst(one.mode) && !l.isHeldTentatively() && (s.isLive || l.hasSuspendedUser()):
+		case o.isTry && l.hasConflictingUser(one.mode) && !l.isHeldTentatively() && (s.isLive || l.hasSuspendedUser()):
 			s.successfulTries.Store(0)
 			return nil, heldInThisClient(one.name)
 		case !o.isTry && flushed != nil && l.waitsForHookOf(flushed, map[*lock]bool{}):
@@ -398,15 +398,15 @@ func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flus
 		o.looks.begin(w)
 	}
 	w.join()
-	s.await(ctx, name, &w.wait, o.triesUntil, w.hasSeenUse, w.finish)
+	s.await(ctx, name, &w.wait, o.triesUntil, w.hasSeenInUse, w.finish)
 	if o.isTry && !o.isJob() {
 		s.countTry(w.err == nil)
 	}
 	return w.hold, w.explain(w.err)
 }
 
-// refusalIn returns an error if the outcome rejects an acquire, and nil otherwise.
-func refusalIn(name string, outcome wire.Outcome) error {
+// rejectionError returns an error if the outcome rejects an acquire, and nil otherwise.
+func rejectionError(name string, outcome wire.Outcome) error {
 	switch outcome.Kind {
 	case wire.LimitReached:
 		return &Error{Name: name, Kind: ErrLimit, Reason: outcome.Text}

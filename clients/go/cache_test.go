@@ -20,10 +20,10 @@ func TestACachedLockNeedsNoServer(t *testing.T) {
 	equal(t, use(t, client, name, Shared), token)
 }
 
-func TestNeverCacheGivesEachUseAGreaterToken(t *testing.T) {
+func TestNeverCacheGivesEachAcquisitionAHigherToken(t *testing.T) {
 	client, name := commonCluster(t).connect(t, Config{Caching: NeverCache}), t.Name()
 	rises(t, use(t, client, name), use(t, client, name))
-	untilState(t, client, name, 0, 0)
+	waitForLockState(t, client, name, 0, 0)
 	equal(t, use(t, client, name, AlwaysCache), use(t, client, name, AlwaysCache))
 }
 
@@ -61,18 +61,18 @@ func TestTheCacheEvictsTheOldestAndTheIdleLocksButNoneInUse(t *testing.T) {
 	for _, suffix := range []string{"/a", "/b", "/a", "/c"} {
 		use(t, small, name+suffix)
 	}
-	untilState(t, small, name+"/b", 0, 0)
+	waitForLockState(t, small, name+"/b", 0, 0)
 	for _, suffix := range []string{"/used", "/a", "/c"} {
-		untilState(t, small, name+suffix, 1, 0)
+		waitForLockState(t, small, name+suffix, 1, 0)
 	}
 	check(t, used.Release())
 
 	brief := c.connect(t, Config{CacheIdle: 50 * time.Millisecond})
 	use(t, brief, name)
-	untilState(t, brief, name, 0, 0)
+	waitForLockState(t, brief, name, 0, 0)
 }
 
-func TestACrowdedClusterGetsIdleLocksBack(t *testing.T) {
+func TestIdleLocksAreReleasedWhenTheClusterIsCrowded(t *testing.T) {
 	n := network{filter: func(method byte, answer []byte) []byte {
 		// The is_crowded flag follows the only session (a stamp and no notices) and a spread of 0.
 		if method == renewCall && answer[0] == 0 {
@@ -85,7 +85,7 @@ func TestACrowdedClusterGetsIdleLocksBack(t *testing.T) {
 	client := commonCluster(t).connect(t, Config{Dial: n.dial, Lease: 3 * time.Second, Caching: AlwaysCache})
 	session := client.current.Load()
 	use(t, client, t.Name())
-	untilState(t, client, t.Name(), 0, 0)
+	waitForLockState(t, client, t.Name(), 0, 0)
 	equal(t, client.current.Load(), session)
 }
 
@@ -158,10 +158,10 @@ func TestAReaderMakesTheHolderFlushAndKeepTheLockShared(t *testing.T) {
 	must(waiting.get())(t)
 	check(t, local.Release())
 	equal(t, use(t, one, name, Shared), token)
-	equal(t, untilState(t, one, name, 2, 0).Holders[0].Mode, Shared)
+	equal(t, waitForLockState(t, one, name, 2, 0).Holders[0].Mode, Shared)
 }
 
-func TestTheContextOfAHookEndsAfterItsTimeout(t *testing.T) {
+func TestAHooksContextIsDoneAfterItsTimeout(t *testing.T) {
 	c, name := commonCluster(t), t.Name()
 	var calls atomic.Int32
 	hook := func(ctx context.Context, _ *Revocation) error {

@@ -9,7 +9,7 @@ import (
 )
 
 // Delay before a call is retried.
-const callPause = 50 * time.Millisecond
+const callRetryDelay = 50 * time.Millisecond
 
 // callKind says whether a call may wait at the primary, and for what.
 type callKind uint8
@@ -79,7 +79,7 @@ func callWith[T any](ctx context.Context, s *session, kind callKind, build func(
 			// Fetches are retried instead, because the watch's previous connection may still count towards the limit.
 			return nothing, &Error{Kind: ErrLimit, Reason: refusal.Text}
 		}
-		sleep(ctx, callPause)
+		sleep(ctx, callRetryDelay)
 	}
 }
 
@@ -110,7 +110,7 @@ type result[T any] struct {
 }
 
 func callOnce[T any](ctx context.Context, k *link, kind callKind, build func(bool) wire.Call[T]) (answer T, err error) {
-	places := k.places(kind)
+	places := k.callSlots(kind)
 	select {
 	case places <- struct{}{}:
 	case <-ctx.Done():
@@ -130,7 +130,7 @@ func callOnce[T any](ctx context.Context, k *link, kind callKind, build func(boo
 	return sent.await(ctx)
 }
 
-func (k *link) places(kind callKind) chan struct{} {
+func (k *link) callSlots(kind callKind) chan struct{} {
 	if kind == fetchCall {
 		return k.fetches
 	}
@@ -168,7 +168,7 @@ func sendCall[T any](k *link, kind callKind, call wire.Call[T]) *sentCall[T] {
 		k.calls = append(k.calls, &c.sent)
 	}
 	c.id = send(k, call, func(answer T, refusal *wire.Refusal) {
-		c.leavePlace()
+		c.releaseSlot()
 		c.results <- result[T]{answer, refusal}
 		if refusal != nil && finalError(refusal) == nil {
 			k.onRefusal(refusal)
@@ -177,8 +177,8 @@ func sendCall[T any](k *link, kind callKind, call wire.Call[T]) *sentCall[T] {
 	return c
 }
 
-func (c *sentCall[T]) leavePlace() {
-	<-c.link.places(c.kind)
+func (c *sentCall[T]) releaseSlot() {
+	<-c.link.callSlots(c.kind)
 	c.link.calls = without(c.link.calls, &c.sent)
 }
 
@@ -196,7 +196,7 @@ func (c *sentCall[T]) await(ctx context.Context) (answer T, err error) {
 		s.enter()
 		defer s.mu.Unlock()
 		if k.conn.Cancel(c.id) {
-			c.leavePlace()
+			c.releaseSlot()
 			if c.kind == queryCall && len(k.keepAlives) == 0 {
 				// The server may be unresponsive. The cancelled call can no longer reveal that, so send a keep-alive.
 				s.pace.lastKeepAlive = 0

@@ -100,7 +100,7 @@ func TestC2AReleaseDoesNotWaitForTheHook(t *testing.T) {
 func TestC4OnlyAMajorityOfTheConfiguredAddressesNamesASuccessor(t *testing.T) {
 	cluster := func(id string) (read wire.Cluster) {
 		text := "PLUMERIA\x01\x00\x00" + id + string(make([]byte, 23)) + "\x04\x00\x0b\x00\x00\x00"
-		conn := must(wire.Dial(limited(t), new(net.Dialer).DialContext, answering(t, text), 0, nil, nil))(t)
+		conn := must(wire.Dial(limited(t), new(net.Dialer).DialContext, cannedServer(t, text), 0, nil, nil))(t)
 		defer conn.Close(errClosed)
 		return conn.Cluster
 	}
@@ -125,7 +125,7 @@ func TestC4OnlyAMajorityOfTheConfiguredAddressesNamesASuccessor(t *testing.T) {
 	}
 }
 
-func TestC7CancelledWatchesFreeTheirPlacesAndLoseNoEvent(t *testing.T) {
+func TestC7CancelledWatchesFreeTheirSlotsAndLoseNoEvent(t *testing.T) {
 	client := commonCluster(t).connect(t, Config{Lease: time.Hour})
 	var link *link
 	watches := make([]*Watch, 100)
@@ -217,14 +217,14 @@ func TestABusySetNamesTheLockInUseOrAllItsLocks(t *testing.T) {
 	expect(t, errorOf(one.TryAcquireAll(ctx, set)), ErrInUse, fmt.Sprintf("%q", []string{a, b}))
 	equal(t, errorOf(other.AcquireAllWith(ctx, set, MaxWait(time.Second))).(*Error).Name, b)
 	expect(t, errorOf(other.TryAcquireAll(ctx, set)), ErrInUse, "held elsewhere in this client")
-	untilState(t, one, a, 0, 0)
+	waitForLockState(t, one, a, 0, 0)
 	check(t, blocker.Release())
-	untilState(t, one, b, 0, 0)
+	waitForLockState(t, one, b, 0, 0)
 	check(t, must(one.TryAcquireAll(ctx, set))(t).Release())
 	expect(t, errorOf(one.TryAcquireAll(ctx, set, Shared)), ErrInvalid, "the Mode option")
 }
 
-func TestAMaximumHoldEndsEachKindOfUseBeforeTheNextOneBegins(t *testing.T) {
+func TestMaxHoldEndsEachKindOfAcquisitionBeforeTheNextOneBegins(t *testing.T) {
 	c, name, ctx := commonCluster(t), t.Name(), limited(t)
 	one, other := c.connect(t, Config{Lease: 10 * time.Second, Caching: AlwaysCache}), c.connect(t, Config{})
 	const limit = 200 * time.Millisecond
@@ -245,7 +245,7 @@ func TestAMaximumHoldEndsEachKindOfUseBeforeTheNextOneBegins(t *testing.T) {
 	}), ErrLost, "")
 	job := Job{Name: name + "/job", Period: must(daily().PeriodAt(time.Now()))(t), MaxHold: time.Second}
 	expect(t, errorOf(one.RunJob(ctx, job, func(ctx context.Context, _ Run) error {
-		untilDone(t, ctx)
+		waitUntilDone(t, ctx)
 		return ctx.Err()
 	})), ErrLost, "maximum hold")
 
@@ -257,7 +257,7 @@ func TestAMaximumHoldEndsEachKindOfUseBeforeTheNextOneBegins(t *testing.T) {
 	}
 }
 
-func TestAfterAPauseAMaximumHoldIsOverBeforeItsTimer(t *testing.T) {
+func TestAfterAPauseMaxHoldExpiresBeforeItsTimerFires(t *testing.T) {
 	var clock shiftedClock
 	client := commonCluster(t).connect(t, Config{Lease: time.Hour, clock: clock.read})
 	guard := must(client.Acquire(limited(t), t.Name(), MaxHold(10*time.Minute)))(t)

@@ -53,11 +53,11 @@ func (c *Client) claim(ctx context.Context, text string, o options) (*Guard, err
 	} else if o.ticket != nil {
 		return nil, invalid("a claim does not accept the Ticket option; remove it, and pass the ticket as an argument")
 	}
-	return c.present(ctx, ticket, o)
+	return c.presentTicket(ctx, ticket, o)
 }
 
-// present is the shared implementation of all calls that present a ticket.
-func (c *Client) present(ctx context.Context, ticket wire.Ticket, o options) (*Guard, error) {
+// presentTicket is the shared implementation of all calls that present a ticket.
+func (c *Client) presentTicket(ctx context.Context, ticket wire.Ticket, o options) (*Guard, error) {
 	if err := o.check(); err != nil {
 		return nil, err
 	}
@@ -68,7 +68,7 @@ func (c *Client) present(ctx context.Context, ticket wire.Ticket, o options) (*G
 	wanted := []wantedLock{{ticket.Name, Exclusive}}
 	// A plain claim is not a try: it reports that the ticket is spent, rather than that the lock is in use.
 	if o.isTry && o.ticket != nil {
-		o.try = tryOfLocks(wanted, o)
+		o.try = newLockTry(wanted, o)
 		defer c.lineage.addTry(o.try)()
 	}
 	searchTimeout := func() time.Duration {
@@ -150,20 +150,20 @@ func (l *lock) claim() *request {
 		switch outcome.Kind {
 		case wire.Granted:
 			l.onGranted(place{number: number, mode: Exclusive}, outcome.Token, outcome.OthersWaiting)
-			if heir := c.heir(); heir != nil {
+			if heir := c.nextWaitingClaim(); heir != nil {
 				heir.grant = l.grant
 			}
 		case wire.AlreadyHeld:
 			// Releasing the grant confirms its forced release, after which the claim is resent.
 			l.toRelease = outcome.Token
 		case wire.Denied, wire.LimitReached:
-			c.finish(refusalIn(l.name, outcome))
+			c.finish(rejectionError(l.name, outcome))
 		default:
 			c.refuse()
 		}
 	})
 	r.repeated = func() *request {
-		if c.heir() != nil {
+		if c.nextWaitingClaim() != nil {
 			return r
 		}
 		// Resending would spend the ticket although nobody is waiting. A cancel only ends the grant if one was made.
@@ -173,8 +173,8 @@ func (l *lock) claim() *request {
 	return r
 }
 
-// heir returns this claim if it is still waiting, or else the next claim with the same ticket, or nil.
-func (c *claim) heir() *claim {
+// nextWaitingClaim returns this claim if it is still waiting, or else the next claim with the same ticket, or nil.
+func (c *claim) nextWaitingClaim() *claim {
 	for _, other := range c.lock.session.claims[c.lock] {
 		if other.secret == c.secret {
 			return other

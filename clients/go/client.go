@@ -110,7 +110,7 @@ func (c *Client) Close() error {
 				c.warn("plumeria: session %d is closed, but its locks will not be freed until its lease expires: %v",
 					s.id, c.closeError)
 			} else {
-				c.inform("plumeria: session %d is closed", s.id)
+				c.logInfo("plumeria: session %d is closed", s.id)
 			}
 		}
 		if c.isHandedOut {
@@ -125,8 +125,8 @@ func (c *Client) Close() error {
 	return c.closeError
 }
 
-// beginOpening returns nil if the client is closed.
-func (c *Client) beginOpening() *opening {
+// beginOpenAttempt returns nil if the client is closed.
+func (c *Client) beginOpenAttempt() *opening {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.context.Err() != nil {
@@ -166,11 +166,11 @@ func (c *Client) open() error {
 	}
 	own := opener.openedOn(conn)
 	if own.session <= seen {
-		return refuseSmallerTokens(ctx, conn, own.session, seen)
+		return rejectTokenRegression(ctx, conn, own.session, seen)
 	}
 	s := newSession(c, own.session, own.nonce, own.lease)
 	s.cluster = conn.Cluster
-	c.inform("plumeria: session %d is open at %s", s.id, conn.Endpoint)
+	c.logInfo("plumeria: session %d is open at %s", s.id, conn.Endpoint)
 	c.onChange(ChangeConnected)
 	// Store the session before starting it, because a session clears this pointer when it ends.
 	c.current.Store(s)

@@ -36,7 +36,7 @@ func (s *session) close() error {
 		s.stopUsers(limit)
 		err = s.flushAll()
 	}
-	if h := s.firstUser(isSection); err == nil && h != nil && s.ended == nil {
+	if h := s.firstNonHookHold(isSection); err == nil && h != nil && s.ended == nil {
 		s.releaseUnused()
 		err = &Error{Name: h.name, Kind: ErrInUse,
 			Reason: fmt.Sprintf("a critical section was still running %v after Close was called; its lock will be "+
@@ -79,8 +79,8 @@ func (s *session) users(selects func(*hold) bool) (holds []*hold) {
 	return holds
 }
 
-// firstUser is like users, but returns only one hold, or nil.
-func (s *session) firstUser(selects func(*hold) bool) *hold {
+// firstNonHookHold is like users, but returns only one hold, or nil.
+func (s *session) firstNonHookHold(selects func(*hold) bool) *hold {
 	for h := range valuesOf[*hold](&s.holds) {
 		if !h.isHook && selects(h) {
 			return h
@@ -109,21 +109,21 @@ func (s *session) stopUsers(limit time.Duration) {
 	}
 	s.settle()
 	// A critical section may use manual guards, so they count as users until all sections have ended.
-	s.waitUntil(limit, func() bool { return s.firstUser(isSection) == nil })
+	s.waitUntil(limit, func() bool { return s.firstNonHookHold(isSection) == nil })
 	for _, h := range valid {
 		if !h.isSection {
-			h.dismiss()
+			h.retireAfterGuarantee()
 		}
 	}
-	s.spend(s.needsFlush())
+	s.releaseWhenUnused(s.grantsToFlush())
 	// Invalid holds cannot extend their guarantees, so this deadline is never reached (L28).
 	s.waitUntil(s.now.mono+2*s.lease.length, func() bool {
-		return s.firstUser(func(h *hold) bool { return !h.isSection && h.guaranteed > s.now.mono }) == nil
+		return s.firstNonHookHold(func(h *hold) bool { return !h.isSection && h.guaranteed > s.now.mono }) == nil
 	})
 }
 
-// needsFlush returns the used grants, except those of running critical sections.
-func (s *session) needsFlush() map[*lock]*grant {
+// grantsToFlush returns the used grants, except those of running critical sections.
+func (s *session) grantsToFlush() map[*lock]*grant {
 	used := map[*lock]*grant{}
 	for _, l := range s.locks {
 		if s.config.OnRevoke != nil && l.grant != nil && l.grant.isUsed() {
@@ -140,8 +140,8 @@ func (s *session) needsFlush() map[*lock]*grant {
 	return used
 }
 
-// spend marks these grants to be released as soon as they have no users.
-func (s *session) spend(grants map[*lock]*grant) {
+// releaseWhenUnused marks these grants to be released as soon as they have no users.
+func (s *session) releaseWhenUnused(grants map[*lock]*grant) {
 	for l, g := range grants {
 		g.isSpent = true
 		s.touch(l)
@@ -152,8 +152,8 @@ func (s *session) spend(grants map[*lock]*grant) {
 // flushAll waits for the revoke hooks. Hooks may use other locks, which then need to be flushed too.
 func (s *session) flushAll() error {
 	limit := s.now.mono + max(s.lease.length, s.config.FlushTimeout)
-	for used := s.needsFlush(); len(used) > 0; used = s.needsFlush() {
-		s.spend(used)
+	for used := s.grantsToFlush(); len(used) > 0; used = s.grantsToFlush() {
+		s.releaseWhenUnused(used)
 		for l, g := range used {
 			if s.waitUntil(limit, func() bool { return l.grant != g }) {
 				continue
@@ -180,7 +180,7 @@ func (s *session) releaseUnused() {
 			grants[l] = l.grant
 		}
 	}
-	s.spend(grants)
+	s.releaseWhenUnused(grants)
 	s.waitUntil(s.now.mono+s.timeout(answerWait), func() bool {
 		return !s.outbox.hasDue() && s.outbox.floor() > s.outbox.last
 	})

@@ -24,7 +24,7 @@ func TestC5CloseWaitsForWorkThatOutlivesTheHookThatStartedIt(t *testing.T) {
 	other := c.connect(t, Config{})
 	use(t, client, name)
 	closing := start(func() (any, error) { return nil, client.Close() })
-	untilDone(t, <-entered)
+	waitUntilDone(t, <-entered)
 	expect(t, errorOf(other.Semaphore(name, 1).TryAcquire(limited(t))), ErrInUse, "")
 	close(stops)
 	must(closing.get())(t)
@@ -57,14 +57,14 @@ func TestFenceReadsTheTokenBeforeItChecksTheGuard(t *testing.T) {
 	client := commonCluster(t).connect(t, Config{})
 	guard := must(client.Acquire(limited(t), t.Name()))(t)
 	check(t, guard.Release())
-	expect(t, errorOf(guard.presentations()), ErrReleased, "")
+	expect(t, errorOf(guard.presentedRows()), ErrReleased, "")
 	equal(t, guard.isSeen, true)
 }
 
 func TestC5CloseInsideWorkWaitsOnlyForOtherWork(t *testing.T) {
 	c, name, ctx := commonCluster(t), t.Name(), limited(t)
 	client, other := c.connect(t, Config{Lease: time.Hour}), c.connect(t, Config{})
-	otherWork, stop := blocked(t, client, name+"/other")
+	otherWork, stop := startBlockedWork(t, client, name+"/other")
 	var closeError error
 	closing := start(func() (any, error) {
 		return nil, client.Do(ctx, name, func(context.Context, *Guard) error {
@@ -74,7 +74,7 @@ func TestC5CloseInsideWorkWaitsOnlyForOtherWork(t *testing.T) {
 			})
 		})
 	})
-	untilDone(t, otherWork)
+	waitUntilDone(t, otherWork)
 	closing.isPendingFor(t, 200*time.Millisecond)
 	expect(t, stop(), ErrClosed, "")
 	expect(t, errorOf(closing.get()), ErrLost, "")
@@ -87,7 +87,7 @@ func TestC5WorkCanCallCloseWhileAnotherCloseWaitsForIt(t *testing.T) {
 	client := commonCluster(t).connect(t, Config{Lease: time.Hour})
 	expect(t, client.Do(limited(t), t.Name(), func(ctx context.Context, _ *Guard) error {
 		go client.Close()
-		untilDone(t, ctx)
+		waitUntilDone(t, ctx)
 		check(t, client.Close())
 		return nil
 	}), ErrLost, "")

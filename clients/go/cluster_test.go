@@ -284,8 +284,8 @@ func until(t *testing.T, what string, client *Client, holds func(*session) bool)
 	})
 }
 
-// untilState waits until the cluster shows this many holders and waiters.
-func untilState(t *testing.T, client *Client, name string, holders, waiters int) (state LockState) {
+// waitForLockState waits until the cluster shows this many holders and waiters.
+func waitForLockState(t *testing.T, client *Client, name string, holders, waiters int) (state LockState) {
 	t.Helper()
 	eventually(t, fmt.Sprintf("%d holders and %d waiters of %s", holders, waiters, name), func() bool {
 		var err error
@@ -295,7 +295,7 @@ func untilState(t *testing.T, client *Client, name string, holders, waiters int)
 	return state
 }
 
-func untilLocalWaiters(t *testing.T, client *Client, name string, count int) {
+func waitForLocalWaiters(t *testing.T, client *Client, name string, count int) {
 	t.Helper()
 	until(t, "local waiters", client, func(s *session) bool {
 		return s.locks[name] != nil && s.locks[name].waiters.Len() == count
@@ -346,7 +346,7 @@ func (f *future[T]) isPendingFor(t *testing.T, duration time.Duration) {
 	}
 }
 
-func untilDone(t *testing.T, ctx context.Context) {
+func waitUntilDone(t *testing.T, ctx context.Context) {
 	t.Helper()
 	select {
 	case <-ctx.Done():

@@ -145,13 +145,13 @@ func (c *Config) complete() error {
 	case c.LockDelay < 0 || c.LockDelay > lockDelayMax:
 		return outOfRange("LockDelay", c.LockDelay, 0, lockDelayMax)
 	case c.ConnectTimeout < 0:
-		return negative("ConnectTimeout", readable(c.ConnectTimeout))
+		return negativeValueError("ConnectTimeout", readable(c.ConnectTimeout))
 	case c.FlushTimeout < 0:
-		return negative("FlushTimeout", readable(c.FlushTimeout))
+		return negativeValueError("FlushTimeout", readable(c.FlushTimeout))
 	case c.CacheIdle < 0:
-		return negative("CacheIdle", readable(c.CacheIdle))
+		return negativeValueError("CacheIdle", readable(c.CacheIdle))
 	case c.CacheLocks < 0:
-		return negative("CacheLocks", c.CacheLocks)
+		return negativeValueError("CacheLocks", c.CacheLocks)
 	case len(c.Name) > nameMaxBytes:
 		return tooLong("the client name", c.Name, nameMaxBytes)
 	}
@@ -205,7 +205,7 @@ func (c *Config) completeEndpoints() error {
 		if problem := endpointProblem(c.Endpoints[i]); problem != "" {
 			shown := strconv.Quote(c.Endpoints[i])
 			// A password can contain commas, so the invalid item may look harmless on its own.
-			if canBeSecret(list) || canBeSecret(c.Endpoints[i]) {
+			if looksLikeSecret(list) || looksLikeSecret(c.Endpoints[i]) {
 				shown, problem = hidden, "it looks like a key, a token or a password"
 			}
 			return invalid("%s in %s is not an address (%s); use HOST:PORT or unix:PATH", shown, source, problem)
@@ -278,7 +278,7 @@ func (c *Config) readCertificates() (*certificates, error) {
 	// Every handshake error would include the name. A DNS label is limited to 63 bytes.
 	if len(c.TLSCluster) > nameMaxBytes {
 		return nil, tooLong("TLSCluster (LOCK_TLS_CLUSTER)", c.TLSCluster, nameMaxBytes)
-	} else if canBeSecret(c.TLSCluster) && (len(c.TLSCluster) > 63 || strings.ContainsAny(c.TLSCluster, "+/=:")) {
+	} else if looksLikeSecret(c.TLSCluster) && (len(c.TLSCluster) > 63 || strings.ContainsAny(c.TLSCluster, "+/=:")) {
 		return nil, invalid("TLSCluster (LOCK_TLS_CLUSTER) must be a cluster name, not %s", hidden)
 	}
 	files := &certificates{cert: c.TLSCert, key: c.TLSKey, ca: c.TLSCA, cluster: c.TLSCluster}
@@ -298,7 +298,7 @@ func (c *Config) readCertificates() (*certificates, error) {
 		if *path == "" {
 			return nil, invalid("%s is missing; TLS requires a certificate, a key and a CA", names[i])
 		}
-		if _, err = os.Stat(*path); err != nil && canBeSecret(*path) {
+		if _, err = os.Stat(*path); err != nil && looksLikeSecret(*path) {
 			return nil, invalid("%s is not an existing file; set it to the file's path, not its content", names[i])
 		}
 		// The application may change its working directory later.

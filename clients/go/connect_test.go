@@ -15,7 +15,7 @@ import (
 	"time"
 )
 
-func TestVariablesAreReadAsEnvFilesLeaveThem(t *testing.T) {
+func TestEnvironmentVariablesTolerateEnvFileFormatting(t *testing.T) {
 	t.Setenv("LOCK_ENDPOINTS", "\ufeff\"a:1, [::1]:2,unix:/run/s,\"\r")
 	t.Setenv("LOCK_TLS_CLUSTER", " 'west' ")
 	var config Config
@@ -33,7 +33,7 @@ func TestVariablesAreReadAsEnvFilesLeaveThem(t *testing.T) {
 	equal(t, strings.Join(config.Endpoints, ","), devCluster)
 }
 
-func TestWrongSettingsAreRefusedWithTheirCause(t *testing.T) {
+func TestInvalidSettingsAreRejectedWithTheCause(t *testing.T) {
 	refusal := func(config Config) error {
 		if err := config.complete(); err != nil {
 			return err
@@ -58,8 +58,8 @@ func TestWrongSettingsAreRefusedWithTheirCause(t *testing.T) {
 	expect(t, refusal(Config{TLSCert: missing, TLSKey: missing, TLSCA: missing}), ErrInvalid, missing)
 }
 
-// answering returns the address of a server that sends text on every connection.
-func answering(t *testing.T, text string) string {
+// cannedServer returns the address of a server that sends text on every connection.
+func cannedServer(t *testing.T, text string) string {
 	listener := must(net.Listen("tcp", "127.0.0.1:0"))(t)
 	t.Cleanup(func() { listener.Close() })
 	go func() {
@@ -82,27 +82,27 @@ func welcome(code, rest string) string {
 	return "PLUMERIA\x01\x00" + code + strings.Repeat("\x01", 24) + string([]byte{byte(len(rest)), 0}) + rest
 }
 
-func TestOlderMembersAreReportedAtOnceButSkippedBesideANewOne(t *testing.T) {
+func TestOlderMembersAreReportedImmediatelyButSkippedIfANewerOneExists(t *testing.T) {
 	c := commonCluster(t)
-	old := []string{answering(t, welcome("\x00", "")), answering(t, welcome("\x00", "\x0a\x00\x00\x00"))}
+	old := []string{cannedServer(t, welcome("\x00", "")), cannedServer(t, welcome("\x00", "\x0a\x00\x00\x00"))}
 	err := errorOf(Connect(limited(t), Config{Endpoints: old, ConnectTimeout: time.Hour}))
 	expect(t, err, ErrTooOld,
 		old[1]+": the member runs a version older than 0.2.0 (protocol revision 10, but 11 is required); upgrade")
 	c.connect(t, Config{Endpoints: append(old, c.endpoints...)})
 }
 
-func TestAFailedSearchNamesTheAnswerOfEachServer(t *testing.T) {
+func TestAFailedSearchReportsEachServersResponse(t *testing.T) {
 	t.Parallel()
 	causes := map[string]string{
-		answering(t, strings.Replace(welcome("\x00", "\x0b\x00\x00\x00"), strings.Repeat("\x01", 16), strings.Repeat("\x00", 16), 1)): "the member has not joined a cluster",
+		cannedServer(t, strings.Replace(welcome("\x00", "\x0b\x00\x00\x00"), strings.Repeat("\x01", 16), strings.Repeat("\x00", 16), 1)): "the member has not joined a cluster",
 
-		answering(t, "HTTP/1.1 400"):                         "the server does not speak Plumeria's protocol",
-		answering(t, ""):                                     "the server did not respond",
-		answering(t, welcome("\x01", "no room")):             "the member refused the connection: no room",
-		answering(t, "PLUMERIA\x02"+welcome("\x00", "")[9:]): "the member uses protocol version 2",
-		"unix:" + filepath.Join(t.TempDir(), "s"):            "connect: ",
+		cannedServer(t, "HTTP/1.1 400"):                         "the server does not speak Plumeria's protocol",
+		cannedServer(t, ""):                                     "the server did not respond",
+		cannedServer(t, welcome("\x01", "no room")):             "the member refused the connection: no room",
+		cannedServer(t, "PLUMERIA\x02"+welcome("\x00", "")[9:]): "the member uses protocol version 2",
+		"unix:" + filepath.Join(t.TempDir(), "s"):               "connect: ",
 
-		answering(t, welcome("\x00", "\x0b\x00\x00\x00")+"\xff\xff\xff\xff"): "the server sent a malformed message",
+		cannedServer(t, welcome("\x00", "\x0b\x00\x00\x00")+"\xff\xff\xff\xff"): "the server sent a malformed message",
 	}
 	config := Config{Lease: 4 * time.Second, ConnectTimeout: 2 * time.Second}
 	for endpoint := range causes {
@@ -120,13 +120,13 @@ type lateContext struct{ context.Context }
 
 func (lateContext) Deadline() (time.Time, bool) { return time.Unix(1, 0), true }
 
-func TestTheEndOfASearchDoesNotHideTheLastAnswer(t *testing.T) {
-	endpoint := answering(t, "")
+func TestASearchTimeoutDoesNotHideTheLastResponse(t *testing.T) {
+	endpoint := cannedServer(t, "")
 	c := &Client{config: Config{Endpoints: []string{endpoint}}}
 	check(t, c.config.complete())
 	c.route.configured = c.config.Endpoints
 	c.route.onFailure(endpoint, fmt.Errorf("the last answer"))
-	_, err := searching(lateContext{within(t, 200*time.Millisecond)}, newPool(c), accepts).get()
+	_, err := startSearch(lateContext{within(t, 200*time.Millisecond)}, newPool(c), accepts).get()
 	expect(t, err, ErrUnavailable, "the last answer")
 }
 
@@ -169,7 +169,7 @@ func TestTLSAndAccessRules(t *testing.T) {
 	check(t, guard.Release())
 }
 
-func TestALockThatIsLostAfterAChangeOfTheCANamesTheRefusal(t *testing.T) {
+func TestALockLostAfterACAChangeReportsTheRejection(t *testing.T) {
 	own, foreign := t.TempDir(), t.TempDir()
 	for _, directory := range []string{own, foreign} {
 		check(t, exec.Command(serverProgram(), "certs", directory, "--member=1", "--client=app").Run())
@@ -192,7 +192,7 @@ func TestALockThatIsLostAfterAChangeOfTheCANamesTheRefusal(t *testing.T) {
 	expect(t, guard.Err(), ErrLost, "OutageGrace")
 }
 
-func TestAClientWithTLSNamesAServerWithout(t *testing.T) {
+func TestATLSClientReportsAServerWithoutTLS(t *testing.T) {
 	c, directory := commonCluster(t), t.TempDir()
 	c.connect(t, Config{})
 	check(t, exec.Command(serverProgram(), "certs", directory, "--client=app").Run())
@@ -211,12 +211,12 @@ func TestAClosedClientLeavesNoGoroutine(t *testing.T) {
 	expectEvents(t, watch, EventState)
 	watch.Next(within(t, time.Millisecond))
 	must(client.Acquire(limited(t), "lock"))(t).Context()
-	equal(t, untilState(t, client, "lock", 1, 0).Holders[0].Client, strings.Repeat("é", 127))
+	equal(t, waitForLockState(t, client, "lock", 1, 0).Holders[0].Client, strings.Repeat("é", 127))
 	check(t, client.Close())
 	eventually(t, "the end of the goroutines", func() bool { return runtime.NumGoroutine() <= before })
 }
 
-func TestTLSAcceptsAnUnderscoreInTheClusterNameAndNamesAKeyThatDoesNotMatch(t *testing.T) {
+func TestTLSAcceptsAnUnderscoreInTheClusterNameAndReportsAMismatchedKey(t *testing.T) {
 	files := t.TempDir()
 	check(t, exec.Command(serverProgram(), "certs", files, "--name=my_cluster", "--member=1", "--client=app").Run())
 	c := ownCluster(t, 1, func(int) []string {
@@ -230,7 +230,7 @@ func TestTLSAcceptsAnUnderscoreInTheClusterNameAndNamesAKeyThatDoesNotMatch(t *t
 	expect(t, errorOf(Connect(limited(t), config)), ErrInvalid, `member-1.key" does not match the certificate`)
 }
 
-func TestALockOutlastsANewAddressUnderTheMembersName(t *testing.T) {
+func TestALockSurvivesAMembersNameResolvingToANewAddress(t *testing.T) {
 	c := ownCluster(t, 1, nil)
 	var address atomic.Value
 	address.Store(c.endpoints[0])

@@ -46,7 +46,7 @@ func readToken(t *testing.T, client *Client, name string, options ...Option) uin
 	return guard.Token()
 }
 
-func TestC3OnlyUsesWithTheOptionAlwaysCacheShareAToken(t *testing.T) {
+func TestC3OnlyAcquisitionsWithAlwaysCacheShareAToken(t *testing.T) {
 	client, name := commonCluster(t).connect(t, Config{}), t.Name()
 	for _, later := range [][]Option{nil, {NeverCache}} {
 		explicit := readToken(t, client, name, AlwaysCache)
@@ -78,8 +78,8 @@ func TestC4AClientMovesToARestoredClusterOnlyAfterItsLease(t *testing.T) {
 	equal(t, len(watch.Locks()), 0)
 }
 
-// blocked runs work that stops only when the test says so.
-func blocked(t *testing.T, client *Client, name string) (ctx context.Context, stop func() error) {
+// startBlockedWork runs work that stops only when the test says so.
+func startBlockedWork(t *testing.T, client *Client, name string) (ctx context.Context, stop func() error) {
 	entered, stops := make(chan context.Context), make(chan struct{})
 	work := start(func() (any, error) {
 		return nil, client.Do(context.Background(), name, func(ctx context.Context, _ *Guard) error {
@@ -103,12 +103,12 @@ func TestC5CloseLeavesOnlyTheLockOfStuckWorkAsACrashWould(t *testing.T) {
 		return nil
 	}})
 	other := c.connect(t, Config{})
-	ctx, stop := blocked(t, one, name)
+	ctx, stop := startBlockedWork(t, one, name)
 	defer stop()
 	use(t, one, name+"/cached")
 	must(one.Semaphore(name, 1).Acquire(limited(t)))(t)
 	closing := start(func() (any, error) { return nil, one.Close() })
-	untilDone(t, ctx)
+	waitUntilDone(t, ctx)
 	ctx.Err()
 	clock.mono.Add(int64(15 * time.Second))
 	clock.wall.Add(int64(15 * time.Second))
@@ -116,7 +116,7 @@ func TestC5CloseLeavesOnlyTheLockOfStuckWorkAsACrashWould(t *testing.T) {
 
 	use(t, other, name+"/cached")
 	must(other.Semaphore(name, 1).Acquire(limited(t)))(t)
-	untilState(t, other, name, 1, 0)
+	waitForLockState(t, other, name, 1, 0)
 	_, isStuckFlushed := flushed.Load(name)
 	_, isCachedFlushed := flushed.Load(name + "/cached")
 	equal(t, fmt.Sprint(isStuckFlushed, isCachedFlushed), "false true")
@@ -126,7 +126,7 @@ func TestC6AShortWaitWithoutAnAnswerIsNotReportedAsInUse(t *testing.T) {
 	c := ownCluster(t, 1, nil)
 	client := c.connect(t, Config{Lease: time.Hour})
 	check(t, must(client.Semaphore("pool", 1).Acquire(limited(t)))(t).Release())
-	untilState(t, client, "lock", 0, 0)
+	waitForLockState(t, client, "lock", 0, 0)
 	c.signal(0, syscall.SIGSTOP)
 	defer c.signal(0, syscall.SIGCONT)
 	// The signal stops the member's threads one by one.
@@ -152,7 +152,7 @@ func heapBytes() int64 {
 }
 
 // This test is not parallel, so it sees only its own memory and goroutines.
-func TestC7WaitsAndWatchesThatWereGivenUpKeepNoMemoryDuringAnOutage(t *testing.T) {
+func TestC7AbandonedWaitsAndWatchesLeakNoMemoryDuringAnOutage(t *testing.T) {
 	c := must(newCluster(1, nil))(t)
 	defer c.stop()
 	var n network
@@ -175,35 +175,35 @@ func TestC7WaitsAndWatchesThatWereGivenUpKeepNoMemoryDuringAnOutage(t *testing.T
 
 	before := heapBytes()
 	for i := range 5000 {
-		client.Acquire(givesUp{context.Background(), new(atomic.Bool)}, fmt.Sprint("lock", i))
-		client.Semaphore("pool", 1).TryAcquire(givesUp{context.Background(), new(atomic.Bool)})
+		client.Acquire(expiringContext{context.Background(), new(atomic.Bool)}, fmt.Sprint("lock", i))
+		client.Semaphore("pool", 1).TryAcquire(expiringContext{context.Background(), new(atomic.Bool)})
 	}
 	if kept := heapBytes() - before; kept > 200_000 {
 		t.Fatalf("10,000 waits have kept %d bytes", kept)
 	}
 }
 
-// givesUp is a context whose deadline passes as soon as a call waits for it.
-type givesUp struct {
+// expiringContext is a context whose deadline passes as soon as a call waits for it.
+type expiringContext struct {
 	context.Context
 	hasEnded *atomic.Bool
 }
 
-func (g givesUp) Done() <-chan struct{} {
+func (g expiringContext) Done() <-chan struct{} {
 	g.hasEnded.Store(true)
 	done := make(chan struct{})
 	close(done)
 	return done
 }
 
-func (g givesUp) Err() error {
+func (g expiringContext) Err() error {
 	if g.hasEnded.Load() {
 		return context.DeadlineExceeded
 	}
 	return nil
 }
 
-func TestHooksThatTakeAnotherLockFinishAfterRevokesAndAtAClose(t *testing.T) {
+func TestHooksThatAcquireAnotherLockFinishOnRevokeAndOnClose(t *testing.T) {
 	for _, way := range []string{"revoke", "close", "close with a context of its own"} {
 		t.Run(way, func(t *testing.T) {
 			c, name := commonCluster(t), t.Name()
@@ -270,7 +270,7 @@ func TestAHookThatWouldWaitForItselfIsRefusedAtOnce(t *testing.T) {
 	use(t, client, b, NeverCache)
 	ofB := next()
 	waiting := start(func() (*Guard, error) { return client.Acquire(ofA.ctx, b) })
-	untilLocalWaiters(t, client, b, 1)
+	waitForLocalWaiters(t, client, b, 1)
 	expect(t, errorOf(client.Acquire(ofB.ctx, a)), ErrInvalid, "would deadlock")
 	ofB.result <- nil
 	check(t, must(waiting.get())(t).Release())
@@ -294,13 +294,13 @@ func TestAHookThatPanicsOrExitsHasFailedAndIsCalledAgain(t *testing.T) {
 	log.await(t, "panic: a bug in the hook")
 }
 
-func TestALossIsNoCancellationAndShowsTheErrorOfTheWork(t *testing.T) {
+func TestALockLossIsNotACancellationAndIncludesTheWorksError(t *testing.T) {
 	c, name := commonCluster(t), t.Name()
 	client := c.connect(t, Config{})
 	lose := func(ctx context.Context, alsoDo func()) error {
 		return client.Do(ctx, name, func(ctx context.Context, guard *Guard) error {
 			c.force(t, forceRelease, name, guard.Token(), 0)
-			untilDone(t, ctx)
+			waitUntilDone(t, ctx)
 			alsoDo()
 			return &fs.PathError{Op: "write", Path: "orders", Err: ctx.Err()}
 		})

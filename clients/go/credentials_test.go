@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestEachExampleOfCredentialsGivesItsResult(t *testing.T) {
+func TestEachCredentialsExampleGivesItsExpectedResult(t *testing.T) {
 	spec, err := os.ReadFile("../../spec/credentials.txt")
 	if err != nil {
 		t.Fatal(err)

@@ -27,7 +27,7 @@ func TestEachDescriptorIsTakenOrGivenBackOnlyOnce(t *testing.T) {
 	equal(t, budget.giveBack(), false)
 }
 
-func TestTheRoomIsHalfOfTheLimitLessTheOpenFiles(t *testing.T) {
+func TestTheBudgetIsHalfTheDescriptorLimitMinusOpenFiles(t *testing.T) {
 	var limit syscall.Rlimit
 	check(t, syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit))
 	// The standard streams are open, and the parallel tests have not started yet.
@@ -36,8 +36,8 @@ func TestTheRoomIsHalfOfTheLimitLessTheOpenFiles(t *testing.T) {
 	}
 }
 
-func TestL32OnlyTheDialOfASpareFailsWhileTheProcessIsShortOfDescriptors(t *testing.T) {
-	client := clientAmong(t, time.Hour, func(string) string { return ownID }, "member:1")
+func TestL32OnlySpareDialsFailWhileTheProcessIsShortOfDescriptors(t *testing.T) {
+	client := clientAmongClusters(t, time.Hour, func(string) string { return ownID }, "member:1")
 	client.config.descriptors = budgetWithRoom(0)
 	p := newPool(client)
 	defer p.close()

@@ -56,7 +56,7 @@ func (d *dial) run(ctx context.Context, p *pool, timeout time.Duration) (*wire.C
 		queue = &handshakeTurns.spare
 	} else if s := c.current.Load(); s != nil {
 		queue = &handshakeTurns.returning
-		latest = latestDial(s)
+		latest = dialDeadline(s)
 	}
 	if err := handshakeTurns.awaitStart(ctx, queue, latest); err != nil {
 		return nil, err

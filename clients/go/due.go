@@ -89,7 +89,7 @@ func (l *looks) awaitSkip(w *waiter, wanted []wantedLock, latest *wire.Job) erro
 			return inUseElsewhere(wanted)
 		}
 		select {
-		case <-time.After(doubled(lookPauseMin, pauses, lookPauseMax)):
+		case <-time.After(exponentialBackoff(lookPauseMin, pauses, lookPauseMax)):
 		case <-w.done:
 			return nil
 		}
@@ -108,8 +108,8 @@ func (l *looks) isHeldForLong(s *session, name string) bool {
 	return len(holders) > 0 && holders[0].HeldFor >= jobWait
 }
 
-// awaitFirst returns the mark if the first look shows that the period is done, and nil otherwise.
-func (l *looks) awaitFirst(ctx context.Context) *Mark {
+// awaitFirstPoll returns the mark if the first look shows that the period is done, and nil otherwise.
+func (l *looks) awaitFirstPoll(ctx context.Context) *Mark {
 	if l.first == nil {
 		return nil
 	}

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-func TestDurationsReadAsInTheSharedTable(t *testing.T) {
+func TestDurationsAreFormattedAsInTheSharedTable(t *testing.T) {
 	rows := 0
 	for row := range strings.SplitSeq(string(must(os.ReadFile("../../spec/durations.txt"))(t)), "\n") {
 		if nanoseconds, text, isRow := strings.Cut(row, " "); isRow && row[0] != '#' {
@@ -21,7 +21,7 @@ func TestDurationsReadAsInTheSharedTable(t *testing.T) {
 	equal(t, readable(math.MinInt64), "-106751 days 23 h")
 }
 
-func TestAWrongSettingIsNamedWithItsValue(t *testing.T) {
+func TestAnInvalidSettingIsReportedWithItsValue(t *testing.T) {
 	for cause, config := range map[string]Config{
 		"Lease must be between 500 ms and 1 h, not 30 ms":            {Lease: 30 * time.Millisecond},
 		"FlushTimeout must not be negative, but it is -1 s":          {FlushTimeout: -time.Second},
@@ -34,6 +34,6 @@ func TestAWrongSettingIsNamedWithItsValue(t *testing.T) {
 
 func TestAMaximumHoldWithoutAUnitShowsItsValue(t *testing.T) {
 	guard := must(commonCluster(t).connect(t, Config{}).Acquire(limited(t), t.Name(), MaxHold(60)))(t)
-	untilDone(t, guard.Context())
+	waitUntilDone(t, guard.Context())
 	expect(t, guard.Err(), ErrLost, "its maximum hold time of 60 ns has expired; increase MaxHold")
 }

@@ -190,7 +190,7 @@ func invalid(format string, arguments ...any) error {
 	return &Error{Kind: ErrInvalid, Reason: fmt.Sprintf(format, arguments...)}
 }
 
-func negative(what string, value any) error {
+func negativeValueError(what string, value any) error {
 	return invalid("%s must not be negative, but it is %v", what, value)
 }
 

@@ -24,8 +24,8 @@ func TestL10GuardsEndWhileTheServerIsPausedAndTheSessionResumesWithItsCache(t *t
 	equal(t, must(watch.Next(limited(t)))(t).Kind, EventState)
 
 	c.signal(0, syscall.SIGSTOP)
-	untilDone(t, guard.Context())
-	untilDone(t, flush.ctx)
+	waitUntilDone(t, guard.Context())
+	waitUntilDone(t, flush.ctx)
 	equal(t, flush.ValidFor(), 0)
 	flush.result <- nil
 	equal(t, must(watch.Next(limited(t)))(t).Kind, EventSilent)
@@ -56,7 +56,7 @@ func (c *shiftedClock) read() instant {
 	return instant{now.mono + time.Duration(c.mono.Load()), now.wall + time.Duration(c.wall.Load())}
 }
 
-func TestL9AGuardIsInvalidDirectlyAfterASleepOfTheMachine(t *testing.T) {
+func TestL9AGuardIsInvalidImmediatelyAfterTheMachineWakesFromSleep(t *testing.T) {
 	var clock shiftedClock
 	client := commonCluster(t).connect(t, Config{Lease: time.Hour, clock: clock.read})
 	guard := must(client.Acquire(limited(t), t.Name()))(t)
@@ -73,7 +73,7 @@ func TestL9AGuardIsInvalidDirectlyAfterASleepOfTheMachine(t *testing.T) {
 	rises(t, guard.Token(), use(t, client, t.Name()))
 }
 
-func TestL28AfterAStepOfTheTimeOfDayALockIsKeptForTheReportedTime(t *testing.T) {
+func TestL28AfterAWallClockStepALockIsKeptForTheReportedTime(t *testing.T) {
 	c, name := commonCluster(t), t.Name()
 	var clock shiftedClock
 	one, other := c.connect(t, Config{Lease: 4 * time.Second, clock: clock.read}), c.connect(t, Config{})
@@ -98,7 +98,7 @@ func TestL28AfterAStepOfTheTimeOfDayALockIsKeptForTheReportedTime(t *testing.T) 
 	}
 }
 
-func TestL2TheLeaseCountsFromTheSendingOfAKeepAlive(t *testing.T) {
+func TestL2TheLeaseStartsWhenTheKeepAliveIsSent(t *testing.T) {
 	var clock shiftedClock
 	var isLate atomic.Bool
 	n := network{filter: func(method byte, answer []byte) []byte {
@@ -159,7 +159,7 @@ func TestAWatchThatFindsNoRoomReportsTheLimit(t *testing.T) {
 	expect(t, errorOf(client.Watch(t.Name()).Next(limited(t))), ErrLimit, limit)
 }
 
-func TestABusyServerIsAskedAgainAndALimitIsReported(t *testing.T) {
+func TestACallToABusyServerIsRetriedAndALimitIsReported(t *testing.T) {
 	// Err(Busy("")), and then Ok([LimitReached("full")]).
 	answers := make(chan []byte, 2)
 	answers <- []byte{1, 2, 0}

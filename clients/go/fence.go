@@ -58,7 +58,7 @@ func (e *FenceError) Error() string {
 //     up incorrectly.
 //   - [ErrUnavailable]: the guard is suspended. Call [Guard.Confirm], and begin a new transaction.
 func (h *hold) Fence(ctx context.Context, tx *sql.Tx, dialect Dialect) error {
-	presentations, err := h.presentations()
+	presentations, err := h.presentedRows()
 	if _, isFenced := fencedTransactions.Load(tx); err == nil && !isFenced {
 		err = &Error{Name: h.name, Kind: ErrUnsafeTransaction, Reason: transactionUnfenced}
 	}
@@ -87,9 +87,9 @@ type fenceRow struct {
 
 const lockSlot = -1
 
-// presentations returns the rows that the holder presents to the fence. They are sorted by name, so two lock sets
+// presentedRows returns the rows that the holder presents to the fence. They are sorted by name, so two lock sets
 // cannot deadlock.
-func (h *hold) presentations() ([]fenceRow, error) {
+func (h *hold) presentedRows() ([]fenceRow, error) {
 	if h == nil {
 		return nil, invalid("the guard was not acquired from a client; in a test, use plumeriatest.FakeGuard")
 	}

@@ -94,7 +94,7 @@ func (d Database[Tx]) Fenced(ctx context.Context, held Fenceable, work func(ctx 
 
 // attempt runs work only if the hold is valid both before and after the fence's statements.
 func (d Database[Tx]) attempt(ctx context.Context, h *hold, work func(context.Context, Tx) error) error {
-	presentations, err := h.presentations()
+	presentations, err := h.presentedRows()
 	if err != nil {
 		return err
 	}
@@ -106,7 +106,7 @@ func (d Database[Tx]) attempt(ctx context.Context, h *hold, work func(context.Co
 			_, err = tx.Exec(ctx, setSavepoint)
 		}
 		if err != nil {
-			return withTableRemedy(err)
+			return withMissingTableHint(err)
 		}
 		plain, isPlain := any(handle).(*sql.Tx)
 		if !isPlain {
@@ -169,16 +169,16 @@ func (d Database[Tx]) CreateTableIn(ctx context.Context, schema string) error {
 	})
 }
 
-// openPool is a context key that marks a transaction on this pool. A nested transaction could wait forever for a row
+// poolTxKey is a context key that marks a transaction on this pool. A nested transaction could wait forever for a row
 // that its caller has locked.
-type openPool struct{ pool any }
+type poolTxKey struct{ pool any }
 
-// anyPool is like openPool, but marks the innermost transaction on any pool.
-type anyPool struct{}
+// anyTxKey is like poolTxKey, but marks the innermost transaction on any pool.
+type anyTxKey struct{}
 
-// hasOpen reports whether ctx belongs to a transaction that is still open. A goroutine may keep ctx after the
+// hasOpenTx reports whether ctx belongs to a transaction that is still open. A goroutine may keep ctx after the
 // transaction has ended.
-func hasOpen(ctx context.Context, key any) bool {
+func hasOpenTx(ctx context.Context, key any) bool {
 	lifetime, ok := ctx.Value(key).(context.Context)
 	return ok && lifetime.Err() == nil
 }
@@ -189,7 +189,7 @@ func (d Database[Tx]) transact(ctx context.Context, name string, body func(conte
 	unsafe := func(reason string, cause error) error {
 		return &Error{Name: name, Kind: ErrUnsafeTransaction, Reason: reason, inner: cause}
 	}
-	if hasOpen(ctx, openPool{d.Pool}) {
+	if hasOpenTx(ctx, poolTxKey{d.Pool}) {
 		return unsafe(transactionEnclosed, nil)
 	}
 	handle, tx, err := d.Begin(ctx)
@@ -200,10 +200,10 @@ func (d Database[Tx]) transact(ctx context.Context, name string, body func(conte
 	}
 	defer tx.Close()
 
-	// These values let nested calls detect the transaction through hasOpen.
+	// These values let nested calls detect the transaction through hasOpenTx.
 	lifetime, end := context.WithCancel(context.Background())
 	defer end()
-	inner := context.WithValue(context.WithValue(ctx, openPool{d.Pool}, lifetime), anyPool{}, lifetime)
+	inner := context.WithValue(context.WithValue(ctx, poolTxKey{d.Pool}, lifetime), anyTxKey{}, lifetime)
 	if err = body(inner, handle, tx); err == nil {
 		err = tx.Commit(ctx)
 	}

@@ -31,8 +31,8 @@ func isConflict(err error) bool {
 	return err != nil && (sqlState(err) == "40001" || sqlState(err) == "40P01" || mysqlConflict.MatchString(err.Error()))
 }
 
-// withTableRemedy adds advice to the error from a fence statement if the fence table is missing.
-func withTableRemedy(err error) error {
+// withMissingTableHint adds advice to the error from a fence statement if the fence table is missing.
+func withMissingTableHint(err error) error {
 	if sqlState(err) == "42P01" || missingTable.MatchString(err.Error()) {
 		return fmt.Errorf("the plumeria_fences table was not found; create it with CreateTable, or in a migration "+
 			"(cause: %w)", err)

@@ -131,7 +131,7 @@ func (s *session) runFlush(f flush) {
 	}
 	s.flushError = err
 	g.failures++
-	s.after(doubled(flushPauseMin, g.failures-1, flushPauseMax), resume)
+	s.after(exponentialBackoff(flushPauseMin, g.failures-1, flushPauseMax), resume)
 }
 
 // callHook needs its own goroutine, because the hook may exit it, for example through t.Fatal.
@@ -160,9 +160,9 @@ func (s *session) lockOfHook(ctx context.Context) *lock {
 	return l
 }
 
-// isCallOfHook reports whether the caller is a revoke hook, given the result of lockOfHook. While the client is
+// isCalledFromHook reports whether the caller is a revoke hook, given the result of lockOfHook. While the client is
 // closing, only hooks may acquire locks, so a hook that uses its own context is then recognised by its stack.
-func (s *session) isCallOfHook(flushed *lock) bool {
+func (s *session) isCalledFromHook(flushed *lock) bool {
 	return flushed != nil || s.refusesUsers != nil && s.flushers > 0 && isInHook()
 }
 
@@ -192,8 +192,8 @@ func (l *lock) waitsForHookOf(flushed *lock, visited map[*lock]bool) bool {
 	return l == flushed
 }
 
-// doubled doubles first the given number of times, and caps the result at limit.
-func doubled(first time.Duration, times int, limit time.Duration) time.Duration {
+// exponentialBackoff doubles first the given number of times, and caps the result at limit.
+func exponentialBackoff(first time.Duration, times int, limit time.Duration) time.Duration {
 	for ; times > 0 && first < limit; times-- {
 		first *= 2
 	}

@@ -53,8 +53,8 @@ func (c *Client) warn(format string, arguments ...any) {
 	c.log.add(func() { logf(format, arguments...) }, logLinesMax)
 }
 
-// inform logs a routine event. The log package has no levels, so it is only sent to the application's Logf.
-func (c *Client) inform(format string, arguments ...any) {
+// logInfo logs a routine event. The log package has no levels, so it is only sent to the application's Logf.
+func (c *Client) logInfo(format string, arguments ...any) {
 	if c.config.Logf != nil {
 		c.warn(format, arguments...)
 	}

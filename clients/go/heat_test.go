@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-func TestC1TheClientFollowsTheTracesOfHotLocks(t *testing.T) {
+func TestC1HotLockDetectionMatchesTheSharedTraces(t *testing.T) {
 	traces := strings.Split(string(must(os.ReadFile("../../spec/hot-locks.txt"))(t)), "\ntrace ")[1:]
 	equal(t, len(traces) > 0, true)
 	for _, trace := range traces {

@@ -99,7 +99,7 @@ func (h *hold) Context() context.Context {
 	if h.context == nil {
 		ctx, cancel := context.WithCancel(context.Background())
 		h.context = &leaseContext{ctx, h}
-		h.cancelAtEnd(&cancel)
+		h.cancelOnInvalidation(&cancel)
 	}
 	return h.context
 }
@@ -186,7 +186,7 @@ func (h *hold) releaseAndWrite() error {
 	var writes []chan struct{}
 	if wasUser && s.link != nil && !s.link.isStalled {
 		for _, l := range h.locks {
-			if l.isLeaving() {
+			if l.isReleaseDue() {
 				writes = append(writes, l.sending.whenWritten())
 			}
 		}
@@ -319,7 +319,7 @@ func (s *session) lose(reason string, selects func(*hold) bool) {
 			continue
 		}
 		h.lose(nil, reason)
-		h.dismiss()
+		h.retireAfterGuarantee()
 	}
 }
 
@@ -331,8 +331,8 @@ func (h *hold) lose(cause error, reason string) {
 	}
 }
 
-// dismiss stops counting an invalid hold as a user once its guarantee expires.
-func (h *hold) dismiss() {
+// retireAfterGuarantee stops counting an invalid hold as a user once its guarantee expires.
+func (h *hold) retireAfterGuarantee() {
 	switch s := h.session; {
 	case h.permit != nil:
 		// A permit is given back only when its user releases it (L34), or its maximum hold time expires.
@@ -355,8 +355,8 @@ func (s *session) force(selects func(*hold) bool) {
 	})
 }
 
-// cancelAtEnd calls cancel when the hold becomes invalid.
-func (h *hold) cancelAtEnd(cancel *context.CancelFunc) {
+// cancelOnInvalidation calls cancel when the hold becomes invalid.
+func (h *hold) cancelOnInvalidation(cancel *context.CancelFunc) {
 	h.cancels = append(h.cancels, cancel)
 	h.session.hasContexts = true
 	if h.err != nil {
@@ -386,7 +386,7 @@ func (h *hold) run(ctx context.Context, kind workKind, work func(context.Context
 	ctx, cancel := context.WithCancel(ctx)
 	s := h.session
 	s.enter()
-	h.cancelAtEnd(&cancel)
+	h.cancelOnInvalidation(&cancel)
 	if kind == sectionWork {
 		h.isUnused = false
 	}

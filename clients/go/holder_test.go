@@ -68,17 +68,17 @@ func TestASemaphoreListsItsPermitsAcrossPages(t *testing.T) {
 func TestALostPermitIsNotCalledALock(t *testing.T) {
 	client := commonCluster(t).connect(t, Config{})
 	permit := must(client.Semaphore(t.Name(), 1).WithMaxHold(time.Millisecond).Acquire(limited(t)))(t)
-	untilDone(t, permit.Context())
+	waitUntilDone(t, permit.Context())
 	expect(t, permit.Err(), ErrLost, "the permit is lost")
 }
 
-func TestOnlyARapidlyRepeatedRefusalOfTheSameLockPauses(t *testing.T) {
+func TestOnlyRapidlyRepeatedRejectionsOfTheSameLockAreThrottled(t *testing.T) {
 	var refused refusals
 	began := time.Now()
 	at := func(microseconds time.Duration) time.Time { return began.Add(microseconds * time.Microsecond) }
-	equal(t, refused.pauseOf("a", at(0)), 0)
-	equal(t, refused.pauseOf("b", at(100)), 0)
-	equal(t, refused.pauseOf("a", at(200)), refusalPause)
-	equal(t, refused.pauseOf("a", at(1400)), refusalPause)
-	equal(t, refused.pauseOf("a", at(3400)), 0)
+	equal(t, refused.delayAfterRefusal("a", at(0)), 0)
+	equal(t, refused.delayAfterRefusal("b", at(100)), 0)
+	equal(t, refused.delayAfterRefusal("a", at(200)), refusalPause)
+	equal(t, refused.delayAfterRefusal("a", at(1400)), refusalPause)
+	equal(t, refused.delayAfterRefusal("a", at(3400)), 0)
 }

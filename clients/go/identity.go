@@ -38,8 +38,8 @@ func (r *route) hasCluster() bool {
 // counter.
 var errSmallerTokens = errors.New("the cluster has lost data")
 
-// refuseSmallerTokens closes a new session whose ID shows that the cluster would reissue tokens.
-func refuseSmallerTokens(ctx context.Context, conn *wire.Conn, session, seen uint64) error {
+// rejectTokenRegression closes a new session whose ID shows that the cluster would reissue tokens.
+func rejectTokenRegression(ctx context.Context, conn *wire.Conn, session, seen uint64) error {
 	ctx, cancel := context.WithTimeout(ctx, answerWait)
 	defer cancel()
 	// The session holds nothing, so it can be left to expire if this call fails.

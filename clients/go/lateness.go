@@ -76,7 +76,7 @@ func (k *link) sendStatus() {
 			k.needsView = false
 			signal(k.changed)
 		}
-		s.keepTime()
+		s.runTimedWork()
 	})
 }
 
@@ -100,7 +100,7 @@ func (k *link) untilSuspect() time.Duration {
 	return max(k.quietUntil, due+k.suspicionTimeout()) + s.pace.jitter(searchDelayMax, k.lot) - s.now.mono
 }
 
-func (k *link) partOf(spread time.Duration) time.Duration {
+func (k *link) spreadDelay(spread time.Duration) time.Duration {
 	return time.Duration(k.lot * float64(spread))
 }
 

@@ -41,7 +41,7 @@ func (r *recorder) expect(t *testing.T, events ...string) {
 	r.text = ""
 }
 
-func TestC15EachUseIsReportedOnceWithItsOutcome(t *testing.T) {
+func TestC15EachAcquisitionIsReportedOnceWithItsOutcome(t *testing.T) {
 	var events recorder
 	client, ctx, p := commonCluster(t).connect(t, Config{Listener: &events}), limited(t), t.Name()+"/"
 	events.expect(t, "connected")
@@ -88,7 +88,7 @@ func TestC15EachUseIsReportedOnceWithItsOutcome(t *testing.T) {
 
 func TestC15TheListenerFollowsAnOutageAndTheLossOfTheSession(t *testing.T) {
 	var events recorder
-	client, name := commonCluster(t).connectForCut(t, Config{Listener: &events}), t.Name()+"/a"
+	client, name := commonCluster(t).connectPartitionable(t, Config{Listener: &events}), t.Name()+"/a"
 	guard := must(client.Acquire(limited(t), name))(t)
 	client.cut(t)
 	events.expect(t, "connected", "disconnected")
@@ -109,7 +109,7 @@ func (panickingTracer) BeginWait(_ context.Context, name string, _ UseKind) func
 	return func(error) { panic("thrown") }
 }
 
-func TestC15AListenerThatPanicsOrBlocksBreaksNoUse(t *testing.T) {
+func TestC15AListenerThatPanicsOrBlocksBreaksNoAcquisition(t *testing.T) {
 	var log lines
 	calls, isBlocked, unblock := 0, make(chan struct{}), make(chan struct{})
 	events := &recorder{before: func() {

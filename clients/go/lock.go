@@ -141,7 +141,7 @@ func (l *lock) front() *waiter {
 func (l *lock) settle() {
 	s := l.session
 	if !l.isPending {
-		l.takeNotices()
+		l.applyNotices()
 		if g := l.grant; g != nil && g.token <= l.forced {
 			// Releasing the grant confirms the forced release, so it must wait until all users have stopped (L23).
 			if l.users == 0 {
@@ -158,12 +158,12 @@ func (l *lock) settle() {
 
 		// If a lock set has lost its queue position or grant for this lock, it must request all its locks again.
 		if w := l.front(); w != nil && w.number != 0 && !l.isAssembling(w) {
-			w.dissolve()
+			w.abandonSetRequest()
 		}
 	}
 
 	// Tries learn that the lock is in use if it is busy, or if the first waiter is a set that must wait (L18).
-	if w := l.front(); w != nil && !l.isHeldTentatively() && (l.isBusy() || w.isSet() && w.hasSeenUse()) {
+	if w := l.front(); w != nil && !l.isHeldTentatively() && (l.isBusy() || w.isSet() && w.hasSeenInUse()) {
 		for _, w := range l.tries {
 			w.onInUse()
 			w.beginAsking()
@@ -186,8 +186,8 @@ func (l *lock) settle() {
 // isBusy reports whether a local user holds the lock, or the server has queued the session.
 func (l *lock) isBusy() bool { return l.users > 0 || l.isFlushing || l.place.number != 0 }
 
-// isLeaving reports whether a release is due.
-func (l *lock) isLeaving() bool {
+// isReleaseDue reports whether a release is due.
+func (l *lock) isReleaseDue() bool {
 	return l.toRelease != 0 && !l.isPending
 }
 
@@ -222,14 +222,14 @@ func (l *lock) onForced(token uint64) {
 		return
 	}
 	l.forced = token
-	l.forceStaleSections(token)
+	l.dismissForcedStaleSections(token)
 	if l.grant != nil && l.grant.token <= token {
 		l.session.force(func(h *hold) bool { return h.uses(l) })
 	}
 }
 
-// takeNotices applies the recorded notices. The lock must have no pending request.
-func (l *lock) takeNotices() {
+// applyNotices applies the recorded notices. The lock must have no pending request.
+func (l *lock) applyNotices() {
 	if l.place.number != 0 && l.granted.Acquire == l.place.number {
 		l.onGranted(l.place, l.granted.Token, l.granted.OthersWaiting)
 	}
@@ -322,8 +322,8 @@ func (l *lock) admits(mode Mode, caching Caching) bool {
 	}
 }
 
-// isUsedAgainst reports whether a local user holds the lock in a mode that conflicts with mode.
-func (l *lock) isUsedAgainst(mode Mode) bool {
+// hasConflictingUser reports whether a local user holds the lock in a mode that conflicts with mode.
+func (l *lock) hasConflictingUser(mode Mode) bool {
 	return l.users > 0 && !l.isFlushing && (l.isExclusive || mode == Exclusive)
 }
 
@@ -361,7 +361,7 @@ func (l *lock) giveBack() {
 	}
 	// A stale critical section is still running under the grant (C11), or a lock set needs it while waiting for its other
 	// locks.
-	if l.isKept() || w != nil && l.isAssembling(w) {
+	if l.isKeptForStaleSection() || w != nil && l.isAssembling(w) {
 		return
 	}
 

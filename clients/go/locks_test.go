@@ -15,7 +15,7 @@ func TestALockPassesToTheWaiterWithAGreaterToken(t *testing.T) {
 	one, other := c.connect(t, Config{Name: "one"}), c.connect(t, Config{Name: "other"})
 	first := must(one.Acquire(limited(t), name))(t)
 	waiting := acquiring(t, other, name)
-	state := untilState(t, one, name, 1, 1)
+	state := waitForLockState(t, one, name, 1, 1)
 	equal(t, fmt.Sprint(state.Holders[0].Client, state.Holders[0].Token, state.Waiters[0].Client),
 		fmt.Sprint("one", first.Token(), "other"))
 	waiting.isPendingFor(t, 50*time.Millisecond)
@@ -35,14 +35,14 @@ func TestL12AWaiterThatGivesUpLeavesTheQueue(t *testing.T) {
 	guard := must(one.Acquire(limited(t), name))(t)
 	ctx, cancel := context.WithCancel(limited(t))
 	waiting := start(func() (*Guard, error) { return other.Acquire(ctx, name) })
-	untilState(t, one, name, 1, 1)
+	waitForLockState(t, one, name, 1, 1)
 	cancel()
 	expect(t, errorOf(waiting.get()), context.Canceled, name)
-	untilState(t, one, name, 1, 0)
+	waitForLockState(t, one, name, 1, 0)
 	expect(t, errorOf(other.Acquire(within(t, 50*time.Millisecond), name)), context.DeadlineExceeded, "")
 	expect(t, errorOf(other.Acquire(ctx, name+"/free")), context.Canceled, "")
 	check(t, guard.Release())
-	untilState(t, one, name, 0, 0)
+	waitForLockState(t, one, name, 0, 0)
 	until(t, "an empty table", other, func(s *session) bool { return len(s.locks) == 0 })
 }
 
@@ -62,7 +62,7 @@ func TestL14AfterARevokeOnlySomeEarlierLocalWaitersAreServed(t *testing.T) {
 			})
 			return token, err
 		}))
-		untilLocalWaiters(t, one, name, i)
+		waitForLocalWaiters(t, one, name, i)
 	}
 	remote := acquiring(t, other, name)
 	until(t, "the revoke", one, func(s *session) bool { return s.locks[name].grant.demand == demandRelease })
@@ -86,19 +86,19 @@ func TestL19ASetHoldsNothingWhileItWaits(t *testing.T) {
 	ctx, cancel := context.WithCancel(limited(t))
 	acquireSet := func(ctx context.Context) *future[*Guard] {
 		set := start(func() (*Guard, error) { return one.AcquireAll(ctx, map[string]Mode{b: Exclusive, a: Shared}) })
-		untilState(t, one, a, 0, 1)
+		waitForLockState(t, one, a, 0, 1)
 		return set
 	}
 	set := acquireSet(ctx)
 	cancel()
 	expect(t, errorOf(set.get()), context.Canceled, "")
-	untilState(t, one, a, 0, 0)
+	waitForLockState(t, one, a, 0, 0)
 
 	set = acquireSet(limited(t))
 	check(t, blocker.Release())
 	guard := must(set.get())(t)
 	for name, mode := range map[string]Mode{a: Shared, b: Exclusive} {
-		holder := untilState(t, one, name, 1, 0).Holders[0]
+		holder := waitForLockState(t, one, name, 1, 0).Holders[0]
 		equal(t, fmt.Sprint(holder.Mode, holder.Token), fmt.Sprint(mode, guard.Token()))
 	}
 	expect(t, guard.Publish(limited(t), "x"), ErrInvalid, "cannot publish")
@@ -132,7 +132,7 @@ func TestMoreAcquiresThanTheRequestWindowSucceed(t *testing.T) {
 	}
 }
 
-func TestWrongArgumentsAreRefusedWithTheirCause(t *testing.T) {
+func TestInvalidArgumentsAreRejectedWithTheCause(t *testing.T) {
 	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
 	for name, cause := range map[string]string{
 		"": "empty", strings.Repeat("é", 128): "not 256", "a\nb": "control", "a\u0085": "control",
@@ -168,7 +168,7 @@ func TestCloseEndsGuardsAndWaitsAndFreesTheLocks(t *testing.T) {
 	guard := must(one.Acquire(limited(t), name))(t)
 	permit := must(one.Semaphore(name, 1).Acquire(limited(t)))(t)
 	waiting := acquiring(t, one, name)
-	untilLocalWaiters(t, one, name, 1)
+	waitForLocalWaiters(t, one, name, 1)
 	check(t, one.Close())
 	check(t, one.Close())
 
@@ -182,7 +182,7 @@ func TestCloseEndsGuardsAndWaitsAndFreesTheLocks(t *testing.T) {
 	must(other.Semaphore(name, 1).TryAcquire(limited(t)))(t)
 }
 
-func TestADroppedGuardOrPermitStaysTakenWithAWarning(t *testing.T) {
+func TestADroppedGuardOrPermitStaysHeldWithAWarning(t *testing.T) {
 	var log lines
 	client, name := commonCluster(t).connect(t, Config{Lease: time.Hour, Logf: log.logf}), t.Name()
 	defer must(client.Acquire(limited(t), name+"/deferred"))(t).Release()
@@ -200,5 +200,5 @@ func TestADroppedGuardOrPermitStaysTakenWithAWarning(t *testing.T) {
 	}
 	eventually(t, "the warnings", func() bool { return warnings("/lock")+warnings("/permit") == 2 })
 	equal(t, warnings(""), 2)
-	untilState(t, client, name+"/lock", 1, 0)
+	waitForLockState(t, client, name+"/lock", 1, 0)
 }

@@ -59,7 +59,7 @@ func (c *Client) causeOfWait(kind UseKind, names []string) (name, cause string) 
 // isHeld reports whether a user of this client holds a lock or permit with this name.
 func (s *session) isHeld(kind UseKind, name string) bool {
 	if kind == KindPermit {
-		return s.firstUser(func(h *hold) bool { return h.permit != nil && h.name == name }) != nil
+		return s.firstNonHookHold(func(h *hold) bool { return h.permit != nil && h.name == name }) != nil
 	}
 	l := s.locks[name]
 	return l != nil && l.users > 0 || len(s.staleSections[name]) > 0

@@ -17,7 +17,7 @@ func TestC15ALongWaitForAPermitIsLoggedWithoutAListener(t *testing.T) {
 }
 
 func TestC15ANameIsLoggedAgainOnlyAfterTheClientHasObtainedIt(t *testing.T) {
-	client, name := commonCluster(t).connectForCut(t, Config{}), t.Name()
+	client, name := commonCluster(t).connectPartitionable(t, Config{}), t.Name()
 	log := &client.lines
 	linesAfter := func(pause time.Duration, name string) int {
 		client.clock.mono.Add(int64(pause))

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-func TestTheErrorOfABlockSaysWhetherItsWorkHasStarted(t *testing.T) {
+func TestASectionsErrorSaysWhetherItsWorkStarted(t *testing.T) {
 	client, name := commonCluster(t).connect(t, Config{}), t.Name()
 	never := func(context.Context, *Guard) error { panic("the work runs") }
 	hasStarted := func(err, kind error) bool {

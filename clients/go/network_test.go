@@ -59,8 +59,8 @@ func (n *network) setFilter(filter func(byte, []byte) []byte) {
 	n.filter = filter
 }
 
-// loseOnce closes the connection instead of delivering the next response to this call.
-func (n *network) loseOnce(call byte) {
+// dropNextResponse closes the connection instead of delivering the next response to this call.
+func (n *network) dropNextResponse(call byte) {
 	var once sync.Once
 	n.setFilter(func(method byte, answer []byte) []byte {
 		if method == call {

@@ -21,7 +21,7 @@ func observeWait[T any](ctx context.Context, c *Client, o *options, kind UseKind
 	searchTimeout searchTimeout, use func(*session) (T, error)) (result T, err error) {
 	acquire := func() (T, error) {
 		result, err := withSession(ctx, c, searchTimeout, use)
-		return result, o.nameMaxWait(names[0], err)
+		return result, o.annotateMaxWait(names[0], err)
 	}
 	if o.isCancellation {
 		return acquire()

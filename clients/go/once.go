@@ -188,7 +188,7 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 			err = withLoss(ctx, err, loss)
 		}
 	}()
-	if once.Done = o.looks.awaitFirst(ctx); once.Done != nil {
+	if once.Done = o.looks.awaitFirstPoll(ctx); once.Done != nil {
 		return once, nil
 	}
 	stopLooking()
@@ -238,7 +238,7 @@ func (s Schedule) PeriodAt(now time.Time) (Period, error) {
 	case length < 1 || s.Period > periodMax:
 		return Period{}, outOfRange("the period", s.Period, time.Millisecond, periodMax)
 	case s.Offset < 0:
-		return Period{}, negative("the offset", readable(s.Offset))
+		return Period{}, negativeValueError("the offset", readable(s.Offset))
 	case offset >= length:
 		return Period{}, invalid("the offset must be shorter than the period (%s), not %s",
 			readable(s.Period), readable(s.Offset))

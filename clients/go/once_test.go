@@ -28,7 +28,7 @@ func TestAJobThatIsCalledEarlyWaitsForItsPeriod(t *testing.T) {
 	equal(t, once.Period.Start.Equal(boundary), true)
 }
 
-func TestACancelledWaitForAPeriodLeavesThePeriodFree(t *testing.T) {
+func TestCancellingTheWaitForAPeriodLeavesItUnmarked(t *testing.T) {
 	client, _ := clientBeforeBoundary(t, time.Second)
 	hourly, idle := Schedule{Period: time.Hour}, func(context.Context, Run) error { return nil }
 	ctx, cancel := context.WithCancel(context.Background())

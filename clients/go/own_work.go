@@ -43,7 +43,7 @@ func (s *session) stopOwnWork() {
 			h.isSection = false
 			if h.err != nil {
 				h.openGate()
-				h.dismiss()
+				h.retireAfterGuarantee()
 			}
 		}
 	}

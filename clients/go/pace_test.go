@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-func TestL32TheClientFollowsTheTracesOfItsPace(t *testing.T) {
+func TestL32ClientPacingMatchesTheSharedTraces(t *testing.T) {
 	traces := strings.Split(string(must(os.ReadFile("../../spec/pacing.txt"))(t)), "\ntrace ")[1:]
 	equal(t, len(traces) > 0, true)
 	for _, trace := range traces {
@@ -59,9 +59,9 @@ func TestL32TheClientFollowsTheTracesOfItsPace(t *testing.T) {
 			case "delay":
 				found = s.pace.jitter(searchDelayMax, k.lot)
 			case "upkeep":
-				found = s.pace.firstUpkeep(s.lease.length, count(1) == 1, k.lot)
+				found = s.pace.firstUpkeepAge(s.lease.length, count(1) == 1, k.lot)
 			case "refill":
-				found = fillPause(count(1))
+				found = refillDelay(count(1))
 			case "blind":
 				found = time.Duration(blindDials(count(1))) * time.Millisecond
 			}

@@ -163,7 +163,7 @@ func TestC12SeededPanicsExitsAndCancellationsLeaveNoLockAndNoValidGuard(t *testi
 	})
 }
 
-func TestC12ALossCallsNoMethodOfTheProgramsContext(t *testing.T) {
+func TestC12ALockLossCallsNoMethodOfTheApplicationsContext(t *testing.T) {
 	client := commonCluster(t).connectForOutage(t, Config{})
 	ctx := &failingContext{Context: limited(t), fail: func() { t.Error("the client calls the program with its mutex") }}
 	expect(t, client.Do(ctx, t.Name(), func(context.Context, *Guard) error {

@@ -159,7 +159,7 @@ func pemSections(file []byte) (sections []pemSection, err error) {
 func cutPEMSection(text string, line int) (section pemSection, after string, err error) {
 	// Errors quote the label. If the closing dashes are missing in a single-line file, the label would include the key.
 	label, rest, hasDashes := strings.Cut(text, pemDashes)
-	if !hasDashes || strings.Contains(label, "\n") || canBeSecret(label) {
+	if !hasDashes || strings.Contains(label, "\n") || looksLikeSecret(label) {
 		return section, "", fmt.Errorf("line %d: the BEGIN line does not end with %q", line, pemDashes)
 	}
 	// An END line after another BEGIN line belongs to that later section.

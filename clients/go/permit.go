@@ -62,7 +62,7 @@ func (p *permit) join() {
 	all.all[p] = struct{}{}
 	p.sending.owner = p
 	if p.inUse != nil && all.lines[p.name] != nil {
-		p.enterLine()
+		p.enterQueue()
 	}
 	p.settle()
 }
@@ -77,11 +77,11 @@ func (p *permit) finish(err error) {
 // abandon releases the permit, whether or not it was granted (L34).
 func (p *permit) abandon() {
 	p.mustRelease = true
-	p.enterLine()
+	p.enterQueue()
 	p.settle()
 }
 
-func (p *permit) enterLine() {
+func (p *permit) enterQueue() {
 	lines := p.session.permits.lines
 	if lines[p.name] == nil {
 		lines[p.name] = list.New()
@@ -91,8 +91,8 @@ func (p *permit) enterLine() {
 	}
 }
 
-// leaveLine also starts any tries that no longer have a release ahead of them.
-func (p *permit) leaveLine() {
+// leaveQueue also starts any tries that no longer have a release ahead of them.
+func (p *permit) leaveQueue() {
 	if p.place == nil {
 		return
 	}
@@ -125,7 +125,7 @@ func (p *permit) settle() {
 	}
 	if p.isOver && p.number == 0 {
 		delete(s.permits.all, p)
-		p.leaveLine()
+		p.leaveQueue()
 	}
 	_, due := p.nextStep()
 	s.outbox.setDue(&p.sending, due)
@@ -179,7 +179,7 @@ func (p *permit) onAcquire(_ uint64, outcome wire.Outcome) {
 		p.forget()
 		p.finish(&Error{Name: p.name, Kind: ErrInUse})
 	case wire.LimitReached, wire.Denied:
-		p.finish(refusalIn(p.name, outcome))
+		p.finish(rejectionError(p.name, outcome))
 	default:
 		// An operator forcibly released the permit before the client learned that it was granted.
 		p.mustRelease = true

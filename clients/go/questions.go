@@ -75,7 +75,7 @@ func (w *waiter) beginAsking() {
 	w.stopAsking = cancel
 	go func() {
 		for noes := 0; !s.isUsedElsewhere(ctx, wanted); noes++ {
-			if sleep(ctx, doubled(questionPause, noes, tryWait)); ctx.Err() != nil {
+			if sleep(ctx, exponentialBackoff(questionPause, noes, tryWait)); ctx.Err() != nil {
 				return
 			}
 		}
@@ -108,7 +108,7 @@ func (s *session) isUsedElsewhere(ctx context.Context, wanted []wantedLock) bool
 func (s *session) answer(questions []wire.Question) (inUse []uint64) {
 	for _, q := range questions {
 		l := s.locks[q.Name]
-		if q.Session == s.id && l != nil && l.isUsedAgainst(modeOf(q.Mode)) && l.isUsedByApplication() {
+		if q.Session == s.id && l != nil && l.hasConflictingUser(modeOf(q.Mode)) && l.isUsedByApplication() {
 			inUse = append(inUse, q.Number)
 		}
 	}
@@ -120,7 +120,7 @@ func (l *lock) isUsedByApplication() bool {
 	if l.latestUser != nil && l.latestUser.isUsedByApplication() {
 		return true
 	}
-	return l.session.firstUser(func(h *hold) bool { return h.uses(l) && h.isUsedByApplication() }) != nil
+	return l.session.firstNonHookHold(func(h *hold) bool { return h.uses(l) && h.isUsedByApplication() }) != nil
 }
 
 // isUsedByApplication reports whether the hold is valid and in the application's hands.

@@ -12,19 +12,19 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-// saysYes reports whether the client would tell a try in this mode that the lock is in use.
-func saysYes(client *Client, name string, mode Mode) bool {
+// reportsInUse reports whether the client would tell a try in this mode that the lock is in use.
+func reportsInUse(client *Client, name string, mode Mode) bool {
 	s := client.current.Load()
 	s.enter()
 	defer s.mu.Unlock()
 	return len(s.answer([]wire.Question{{Number: 1, Session: s.id, Name: name, Mode: mode.wire()}})) == 1
 }
 
-func TestL45ATryOfALockInUseMakesNoRequest(t *testing.T) {
+func TestL45ATryOnALockInUseSubmitsNoRequest(t *testing.T) {
 	c, name, n := commonCluster(t), t.Name(), new(network)
 	must(c.connect(t, Config{}).Acquire(limited(t), name))(t)
 	for _, locks := range []map[string]Mode{{name: Shared}, {name: Exclusive, name + "/free": Exclusive}} {
-		client, counts := c.connect(t, Config{Dial: n.dial}), counted(n)
+		client, counts := c.connect(t, Config{Dial: n.dial}), countResponses(n)
 		// On a busy machine, the answer can arrive after the try has stopped waiting for it.
 		eventually(t, "a try without a request", func() bool {
 			submissions := counts[submitCall].Load()
@@ -36,7 +36,7 @@ func TestL45ATryOfALockInUseMakesNoRequest(t *testing.T) {
 
 func TestAClientAsksBeforeATryUnlessItsLastTriesHaveSucceeded(t *testing.T) {
 	n := new(network)
-	client, counts := commonCluster(t).connect(t, Config{Dial: n.dial}), counted(n)
+	client, counts := commonCluster(t).connect(t, Config{Dial: n.dial}), countResponses(n)
 	tryFreeLocks := func(from, to int) {
 		for i := from; i < to; i++ {
 			must(client.TryAcquire(limited(t), fmt.Sprint(t.Name(), i)))(t)
@@ -50,7 +50,7 @@ func TestAClientAsksBeforeATryUnlessItsLastTriesHaveSucceeded(t *testing.T) {
 	equal(t, counts[inUseCall].Load() > before, true)
 }
 
-func TestL45AQueuedTryAsksUntilTheAnswerIsYes(t *testing.T) {
+func TestL45AQueuedTryKeepsAskingUntilTheLockIsReportedInUse(t *testing.T) {
 	c, name, n := commonCluster(t), t.Name(), new(network)
 	must(c.connect(t, Config{}).Acquire(limited(t), name))(t)
 	client := c.connect(t, Config{Dial: n.dial})
@@ -64,7 +64,7 @@ func TestL45AQueuedTryAsksUntilTheAnswerIsYes(t *testing.T) {
 	eventually(t, "a try that ends with its third answer", func() bool {
 		answers.Store(0)
 		expect(t, errorOf(client.TryAcquire(limited(t), name)), ErrInUse, name)
-		untilState(t, client, name, 1, 0)
+		waitForLockState(t, client, name, 1, 0)
 		return answers.Load() == 3
 	})
 }
@@ -73,22 +73,22 @@ func TestL45OnlyAValidGuardThatConflictsIsInUse(t *testing.T) {
 	clock, name := new(shiftedClock), t.Name()
 	client := commonCluster(t).connect(t, Config{Caching: AlwaysCache, Lease: time.Hour, clock: clock.read})
 	use(t, client, name)
-	equal(t, saysYes(client, name, Exclusive), false)
+	equal(t, reportsInUse(client, name, Exclusive), false)
 
 	first := must(client.Acquire(limited(t), name, Shared, MaxHold(time.Minute)))(t)
 	use(t, client, name, Shared)
-	equal(t, saysYes(client, name, Exclusive), true)
-	equal(t, saysYes(client, name, Shared), false)
+	equal(t, reportsInUse(client, name, Exclusive), true)
+	equal(t, reportsInUse(client, name, Shared), false)
 
 	// The timer for the maximum hold time has not fired yet.
 	clock.mono.Add(int64(time.Minute))
-	equal(t, saysYes(client, name, Exclusive), false)
+	equal(t, reportsInUse(client, name, Exclusive), false)
 	expect(t, first.Release(), ErrLost, "maximum hold")
 
 	must(client.Acquire(limited(t), name))(t).ValidFor()
-	equal(t, saysYes(client, name, Shared), true)
+	equal(t, reportsInUse(client, name, Shared), true)
 	clock.wall.Add(int64(2 * time.Hour))
-	equal(t, saysYes(client, name, Shared), false)
+	equal(t, reportsInUse(client, name, Shared), false)
 	// Otherwise Close would wait for the guarantee.
 	clock.mono.Add(int64(2 * time.Hour))
 }
@@ -98,13 +98,13 @@ func TestL45AJobUsesItsLockOnlyWhileItsWorkRuns(t *testing.T) {
 	client, answers := c.connect(t, Config{Dial: n.dial}), make(chan bool, 4)
 	n.setFilter(func(method byte, answer []byte) []byte {
 		if method == beginRunCall || method == endRunCall {
-			answers <- saysYes(client, name, Exclusive)
+			answers <- reportsInUse(client, name, Exclusive)
 		}
 		return answer
 	})
 	failure := errors.New("the job has failed")
 	_, err := client.RunOnce(limited(t), name, Schedule{Period: periodMax}, func(context.Context, Run) error {
-		answers <- saysYes(client, name, Exclusive)
+		answers <- reportsInUse(client, name, Exclusive)
 		return failure
 	})
 	equal(t, errors.Is(err, failure), true)
@@ -115,7 +115,7 @@ func TestL45ALockIsNotInUseWhileItsRevokeHookRuns(t *testing.T) {
 	c, name, answers := commonCluster(t), t.Name(), make(chan bool, 1)
 	var holder atomic.Pointer[Client]
 	holder.Store(c.connect(t, Config{Caching: AlwaysCache, OnRevoke: func(context.Context, *Revocation) error {
-		answers <- saysYes(holder.Load(), name, Exclusive)
+		answers <- reportsInUse(holder.Load(), name, Exclusive)
 		return nil
 	}}))
 	use(t, holder.Load(), name)
@@ -123,7 +123,7 @@ func TestL45ALockIsNotInUseWhileItsRevokeHookRuns(t *testing.T) {
 	equal(t, <-answers, false)
 }
 
-func TestL45ATryAfterAReleaseGetsNoYes(t *testing.T) {
+func TestL45ALockIsNotReportedInUseAfterItsRelease(t *testing.T) {
 	c, name, n := commonCluster(t), t.Name(), new(network)
 	client := c.connect(t, Config{Dial: n.dial, Caching: NeverCache})
 	var yeses atomic.Int32
@@ -145,19 +145,19 @@ func TestL45ATryAfterAReleaseGetsNoYes(t *testing.T) {
 	}
 }
 
-func TestL45ATryEndsAlthoughTheHolderIsSilent(t *testing.T) {
+func TestL45ATryReturnsEvenIfTheHolderIsSilent(t *testing.T) {
 	c, name, n := commonCluster(t), t.Name(), &network{filter: withoutNotices}
 	must(c.connect(t, Config{Dial: n.dial}).Acquire(limited(t), name))(t)
 	client := c.connect(t, Config{})
 	err := errorOf(client.TryAcquire(limited(t), name))
 	expect(t, err, ErrInUse, name)
 	equal(t, errors.Is(err, context.DeadlineExceeded), false)
-	untilState(t, client, name, 1, 0)
+	waitForLockState(t, client, name, 1, 0)
 }
 
-func TestL45AClaimAsksNoQuestion(t *testing.T) {
+func TestL45AClaimSkipsTheInUseCheck(t *testing.T) {
 	c, n := commonCluster(t), new(network)
-	client, counts := c.connect(t, Config{Dial: n.dial}), counted(n)
+	client, counts := c.connect(t, Config{Dial: n.dial}), countResponses(n)
 	ticket := park(t, client)
 	holder := c.connect(t, Config{})
 	equal(t, must(holder.TryAcquire(limited(t), t.Name(), Ticket(ticket)))(t).IsClaimed(), true)

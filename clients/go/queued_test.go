@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// counted counts the responses to each method.
-func counted(n *network) *[256]atomic.Int64 {
+// countResponses counts the responses to each method.
+func countResponses(n *network) *[256]atomic.Int64 {
 	var counts [256]atomic.Int64
 	n.setFilter(func(method byte, answer []byte) []byte {
 		counts[method].Add(1)
@@ -37,8 +37,8 @@ func TestL11IdleWaitersCauseNoRequestAndANewConnectionRepeatsNoAcquire(t *testin
 	client := c.connect(t, Config{Dial: n.dial})
 	must(c.connect(t, Config{}).Semaphore(name, 1).Acquire(limited(t)))(t)
 	waitForPermits(t, client, name, 10)
-	untilQueuedPermits(t, client, 10)
-	counts := counted(n)
+	waitForQueuedPermits(t, client, 10)
+	counts := countResponses(n)
 	n.reset(false)
 	eventually(t, "two renewals without a list", func() bool {
 		lists, renewals := counts[waitsCall].Load(), counts[renewCall].Load()
@@ -70,7 +70,7 @@ func TestAReleaseOvertakesTheAcquiresOfItsClient(t *testing.T) {
 	use(t, c.connect(t, Config{}), name)
 }
 
-func TestARunHasAnOutcome(t *testing.T) {
+func TestARunRecordsItsOutcome(t *testing.T) {
 	c := commonCluster(t)
 	client := c.connect(t, Config{})
 	for i, test := range []struct {
@@ -97,7 +97,7 @@ func (c *cluster) expectOutcome(t *testing.T, job string, token uint64, outcome 
 	equal(t, bytes.Contains(jobs, append(appendVarints(nil, uint64(os.Getpid()), token), 1, outcome)), true)
 }
 
-func TestAQuotaIsNamedAtOnceAndARemovedRuleEndsItsWaits(t *testing.T) {
+func TestAQuotaIsReportedImmediatelyAndRemovingARuleFailsItsWaits(t *testing.T) {
 	files := t.TempDir()
 	check(t, exec.Command(serverProgram(), "certs", files, "--member=1", "--client=app").Run())
 	allow := func(prefix string) {

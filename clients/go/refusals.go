@@ -21,8 +21,8 @@ type refusals struct {
 	returned map[string]time.Time
 }
 
-// pauseOf records a refusal, and returns how long its caller must wait.
-func (r *refusals) pauseOf(name string, now time.Time) (pause time.Duration) {
+// delayAfterRefusal records a refusal, and returns how long its caller must wait.
+func (r *refusals) delayAfterRefusal(name string, now time.Time) (pause time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if now.Before(r.returned[name].Add(refusalPause)) {

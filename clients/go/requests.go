@@ -33,7 +33,7 @@ func (l *lock) nextStep() (func(*lock) *request, priority) {
 	case l.hasClaims:
 		return (*lock).claim, asking
 	case l.place.number != 0:
-		if !l.isPlaceUseful() {
+		if !l.isQueuedAcquireNeeded() {
 			return (*lock).cancel, freeing
 		}
 		if l.place.isStale {
@@ -42,15 +42,15 @@ func (l *lock) nextStep() (func(*lock) *request, priority) {
 	case w == nil:
 	case !w.isSet():
 		return (*lock).acquire, asking
-	case w.isGathered():
+	case w.isSetReadyToSend():
 		return (*lock).acquireAll, asking
 	}
 	return nil, notDue
 }
 
-// isPlaceUseful reports whether the first waiter needs the queued acquire. An exclusive grant is not
+// isQueuedAcquireNeeded reports whether the first waiter needs the queued acquire. An exclusive grant is not
 // useful for a shared waiter, because it would keep other sessions out.
-func (l *lock) isPlaceUseful() bool {
+func (l *lock) isQueuedAcquireNeeded() bool {
 	switch w := l.front(); {
 	case w == nil:
 		return false
@@ -92,7 +92,7 @@ func (l *lock) acquireAll() *request {
 			want.lock.onAcquire(place{number: number, mode: want.mode, isSet: true}, outcome)
 			l.session.touch(want.lock)
 		}
-		if err := refusalIn(w.wants[0].lock.name, outcome); err != nil {
+		if err := rejectionError(w.wants[0].lock.name, outcome); err != nil {
 			w.finish(err)
 		}
 		l.session.settle()
@@ -109,7 +109,7 @@ func (l *lock) repeat() *request {
 	answered := func(_ uint64, outcome wire.Outcome) {
 		l.isPending = false
 		// After a refusal, the acquire may still be queued or granted. A cancel takes care of either.
-		if refusalIn(l.name, outcome) == nil {
+		if rejectionError(l.name, outcome) == nil {
 			l.onAcquire(asked, outcome)
 		}
 		l.refuseWaiters(outcome)
@@ -135,7 +135,7 @@ func (l *lock) onAcquire(asked place, outcome wire.Outcome) {
 
 // refuseWaiters fails all waiters if the outcome is a refusal.
 func (l *lock) refuseWaiters(outcome wire.Outcome) {
-	if err := refusalIn(l.name, outcome); err != nil {
+	if err := rejectionError(l.name, outcome); err != nil {
 		for w := l.front(); w != nil; w = l.front() {
 			w.finish(err)
 		}

@@ -61,7 +61,7 @@ func (c *Client) session(ctx context.Context, searchTimeout searchTimeout) (*ses
 		if s := c.current.Load(); s != nil {
 			return s, nil
 		}
-		attempt := c.beginOpening()
+		attempt := c.beginOpenAttempt()
 		if attempt == nil {
 			return nil, errClosed
 		}

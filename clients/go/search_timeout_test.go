@@ -12,7 +12,7 @@ import (
 // Stands in for the default connect timeout.
 const shortConnectTimeout = 300 * time.Millisecond
 
-func TestC6ACallWithoutASessionSearchesAsLongAsItsUserSaid(t *testing.T) {
+func TestC6ACallWithoutASessionSearchesForAsLongAsTheCallerAllows(t *testing.T) {
 	c, name, ctx, endless := commonCluster(t), t.Name(), limited(t), context.Background()
 	var n network
 	config := Config{
@@ -23,11 +23,11 @@ func TestC6ACallWithoutASessionSearchesAsLongAsItsUserSaid(t *testing.T) {
 	check(t, client.loseSession(ctx))
 	n.reset(true)
 	patient := []*future[any]{
-		calling(func() error { return errorOf(client.Acquire(ctx, name+"/deadline")) }),
-		calling(func() error { return errorOf(client.Acquire(endless, name+"/grace", longGrace)) }),
-		calling(func() error { return errorOf(client.Semaphore(name, 1).WithOutageGrace(time.Hour).TryAcquire(endless)) }),
-		calling(func() error { return errorOf(client.Claim(endless, ticket)) }),
-		calling(func() error {
+		startCall(func() error { return errorOf(client.Acquire(ctx, name+"/deadline")) }),
+		startCall(func() error { return errorOf(client.Acquire(endless, name+"/grace", longGrace)) }),
+		startCall(func() error { return errorOf(client.Semaphore(name, 1).WithOutageGrace(time.Hour).TryAcquire(endless)) }),
+		startCall(func() error { return errorOf(client.Claim(endless, ticket)) }),
+		startCall(func() error {
 			second, err := Connect(ctx, config)
 			if err == nil {
 				second.Close()
@@ -63,15 +63,15 @@ func TestC6OnlyAnOutageProlongsASearch(t *testing.T) {
 	}
 }
 
-func TestC6ATryWithAGraceWaitsForAnAnswerUntilTheGraceIsOver(t *testing.T) {
+func TestC6ATryWithAGracePeriodWaitsForAResponseUntilItExpires(t *testing.T) {
 	c, name, ctx := commonCluster(t), t.Name(), limited(t)
 	// A try without a grace period gives up after quietTime.
-	one, other := c.connectForCut(t, Config{extraTimeout: quietTime - answerWait}), c.connect(t, Config{})
+	one, other := c.connectPartitionable(t, Config{extraTimeout: quietTime - answerWait}), c.connect(t, Config{})
 	must(other.Acquire(ctx, name+"/taken"))(t)
 	one.suspend(t)
-	free := calling(func() error { return errorOf(one.TryAcquire(ctx, name, longGrace)) })
-	taken := calling(func() error { return errorOf(one.TryAcquire(ctx, name+"/taken", longGrace)) })
-	permit := calling(func() error { return errorOf(one.Semaphore(name, 1).WithOutageGrace(time.Hour).TryAcquire(ctx)) })
+	free := startCall(func() error { return errorOf(one.TryAcquire(ctx, name, longGrace)) })
+	taken := startCall(func() error { return errorOf(one.TryAcquire(ctx, name+"/taken", longGrace)) })
+	permit := startCall(func() error { return errorOf(one.Semaphore(name, 1).WithOutageGrace(time.Hour).TryAcquire(ctx)) })
 	began := time.Now()
 	expect(t, errorOf(one.TryAcquire(ctx, name+"/brief", OutageGrace(time.Second))), ErrUnavailable, "")
 	equal(t, time.Since(began) >= time.Second, true)
@@ -82,9 +82,9 @@ func TestC6ATryWithAGraceWaitsForAnAnswerUntilTheGraceIsOver(t *testing.T) {
 	expect(t, errorOf(taken.get()), ErrInUse, "")
 }
 
-func TestC6AJobRepeatsTheReportOfItsSuccessUntilItsGuardIsLost(t *testing.T) {
+func TestC6AJobRetriesReportingSuccessUntilItsGuardIsLost(t *testing.T) {
 	c, name, ctx := commonCluster(t), t.Name(), limited(t)
-	one := c.connectForCut(t, Config{})
+	one := c.connectPartitionable(t, Config{})
 	stored := openJob(ctx, t, one.Client, name, longGrace, false)
 	marked, unmarked := openJob(ctx, t, one.Client, name+"/1", 0, false), openJob(ctx, t, one.Client, name+"/2", 0, true)
 	one.cut(t)
@@ -131,7 +131,7 @@ func TestL9AForwardStepCountsAsElapsedTimeAndABackwardStepDoesNotUndoIt(t *testi
 	}
 }
 
-func TestL9AGuardOutlastsAStepOfTheTimeOfDayAndItsLeaseIsRenewedEarly(t *testing.T) {
+func TestL9AGuardSurvivesAWallClockStepAndItsLeaseIsRenewedEarly(t *testing.T) {
 	var clock shiftedClock
 	client := commonCluster(t).connect(t, Config{Lease: time.Hour, clock: clock.read})
 	guard := must(client.Acquire(limited(t), t.Name()))(t)

@@ -20,8 +20,8 @@ var (
 	extension   = regexp.MustCompile(`\.[[:alnum:]]{1,5}$`)
 )
 
-// canBeSecret reports whether text looks like a key, a token, a ticket or an address with a password.
-func canBeSecret(text string) bool {
+// looksLikeSecret reports whether text looks like a key, a token, a ticket or an address with a password.
+func looksLikeSecret(text string) bool {
 	for _, word := range longWord.FindAllString(text, -1) {
 		if 5*len(capital.FindAllString(word, -1)) >= len(word) && mixedCase.MatchString(word) && !extension.MatchString(word) {
 			return true
@@ -35,11 +35,11 @@ func (c Config) String() string {
 	if c.line = (credentials{}); c.Credentials != "" {
 		c.Credentials = hidden
 	}
-	if canBeSecret(strings.Join(c.Endpoints, ",")) {
+	if looksLikeSecret(strings.Join(c.Endpoints, ",")) {
 		c.Endpoints = []string{hidden}
 	}
 	for _, setting := range []*string{&c.TLSCert, &c.TLSKey, &c.TLSCA, &c.TLSCluster} {
-		if canBeSecret(*setting) {
+		if looksLikeSecret(*setting) {
 			*setting = hidden
 		}
 	}

@@ -15,7 +15,7 @@ func TestAnErrorRepeatsAMistypedPathButNoSecret(t *testing.T) {
 		if kind != "secret" && kind != "plain" {
 			continue
 		}
-		equal(t, canBeSecret(text), kind == "secret")
+		equal(t, looksLikeSecret(text), kind == "secret")
 		for _, name := range []string{"LOCK_TLS_CERT", "LOCK_TLS_KEY", "LOCK_TLS_CA", "LOCK_TLS_CLUSTER", "LOCK_ENDPOINTS"} {
 			for _, file := range []string{"LOCK_TLS_CERT", "LOCK_TLS_KEY", "LOCK_TLS_CA"} {
 				t.Setenv(file, os.DevNull)

@@ -109,7 +109,7 @@ func (m Semaphore) wait(ctx context.Context) (*Permit, error) {
 	defer cancel()
 	o.beginTry(m.client)
 	if o.isTry {
-		o.try = tryOfPermit(m)
+		o.try = newPermitTry(m)
 		defer m.client.lineage.addTry(o.try)()
 	}
 	timeout := func() time.Duration { return o.searchTimeout(ctx, m.client) }
@@ -117,7 +117,7 @@ func (m Semaphore) wait(ctx context.Context) (*Permit, error) {
 		flushed := s.lockOfHook(ctx)
 		s.enter()
 		defer s.mu.Unlock()
-		if o.isOfHook = s.isCallOfHook(flushed); s.refuses(o) {
+		if o.isOfHook = s.isCalledFromHook(flushed); s.refuses(o) {
 			return nil, s.refusesUsers
 		}
 		if o.try.hasFailed() {
@@ -132,7 +132,7 @@ func (m Semaphore) wait(ctx context.Context) (*Permit, error) {
 			return nil, p.err
 		}
 		own := &Permit{hold: p.hold, slot: int(p.slot)}
-		own.handOut(own)
+		own.trackHandle(own)
 		return own, nil
 	})
 }

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-func untilQueuedPermits(t *testing.T, client *Client, count int) {
+func waitForQueuedPermits(t *testing.T, client *Client, count int) {
 	t.Helper()
 	until(t, "queued permits", client, func(s *session) bool {
 		queued := 0
@@ -100,7 +100,7 @@ func TestATryWaitsOnlyForEarlierReleasesOfItsSemaphore(t *testing.T) {
 	equal(t, fmt.Sprint(due), "[true false false true]")
 }
 
-func TestWrongSizesAndSchedulesAreRefused(t *testing.T) {
+func TestInvalidSizesAndSchedulesAreRejected(t *testing.T) {
 	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
 	expect(t, errorOf(client.Semaphore("a", 0).Acquire(ctx)), ErrInvalid, "limit")
 	expect(t, errorOf(client.Semaphore("a", 2).WithWeight(3).Acquire(ctx)), ErrInvalid, "weight")
@@ -136,7 +136,7 @@ func TestOneCallerStartsTheJobOfAPeriodEvenIfItFails(t *testing.T) {
 	failure := errors.New("failure")
 	var token uint64
 	const setMarkCall = 19
-	n.loseOnce(setMarkCall)
+	n.dropNextResponse(setMarkCall)
 	once, err := one.RunOnce(ctx, name, schedule, func(_ context.Context, run Run) error {
 		token = run.Guard.Token()
 		for _, client := range []*Client{one, other} {
@@ -150,7 +150,7 @@ func TestOneCallerStartsTheJobOfAPeriodEvenIfItFails(t *testing.T) {
 	equal(t, err, failure)
 	equal(t, once.Ran, true)
 	for _, client := range []*Client{one, other} {
-		untilState(t, client, name, 0, 0)
+		waitForLockState(t, client, name, 0, 0)
 		later := must(client.RunOnce(ctx, name, schedule, never))(t)
 		equal(t, fmt.Sprint(later.Ran, later.Done.Client, later.Done.Token, later.Done.Period),
 			fmt.Sprint(false, "one", token, once.Period))
@@ -162,7 +162,7 @@ func TestWithRetriesOnlyASuccessMarksThePeriod(t *testing.T) {
 	schedule.RetryAfterFailure = true
 	runs := 0
 	for i := range 4 {
-		untilState(t, client, t.Name(), 0, 0)
+		waitForLockState(t, client, t.Name(), 0, 0)
 		once, err := client.RunOnce(limited(t), t.Name(), schedule, func(context.Context, Run) error {
 			if runs++; runs == 1 {
 				return errors.New("failure")
@@ -177,7 +177,7 @@ func TestTheJobRunsAgainInTheNextPeriodButNotWithAClockFarAhead(t *testing.T) {
 	var clock shiftedClock
 	client := commonCluster(t).connect(t, Config{Lease: time.Hour, clock: clock.read})
 	run := func() (Once, error) {
-		untilState(t, client, t.Name(), 0, 0)
+		waitForLockState(t, client, t.Name(), 0, 0)
 		job := func(context.Context, Run) error { return nil }
 		return client.RunOnce(limited(t), t.Name(), Schedule{Period: time.Minute}, job)
 	}

@@ -22,7 +22,7 @@ type gate struct {
 	isMet bool
 	// Monotonic time at which a call without a deadline fails. Go cannot tell whether the stale work is waiting for
 	// the caller's goroutine, which would be a deadlock.
-	givesUp time.Duration
+	expiringContext time.Duration
 	// Whether the call already conflicted with the critical section before the loss, in which case the section cannot be
 	// waiting for it.
 	isUnrelated bool
@@ -109,8 +109,8 @@ func (h *hold) hasGrantOf(l *lock) bool {
 	return h.uses(l) && l.grant != nil && l.grant.token == h.token
 }
 
-// isKept reports whether the grant must be kept for a stale critical section.
-func (l *lock) isKept() bool { return l.waiters.Len() == 0 && l.isUnderStaleSection() }
+// isKeptForStaleSection reports whether the grant must be kept for a stale critical section.
+func (l *lock) isKeptForStaleSection() bool { return l.waiters.Len() == 0 && l.isUnderStaleSection() }
 
 func (l *lock) isUnderStaleSection() bool {
 	for _, h := range l.session.staleSections[l.name] {
@@ -132,12 +132,12 @@ func (l *lock) warnIfUnderStaleSection() {
 	}
 }
 
-// forceStaleSections dismisses the stale critical sections of a grant that an operator has forcibly released.
-func (l *lock) forceStaleSections(token uint64) {
+// dismissForcedStaleSections dismisses the stale critical sections of a grant that an operator has forcibly released.
+func (l *lock) dismissForcedStaleSections(token uint64) {
 	for _, h := range slices.Clone(l.session.staleSections[l.name]) {
 		if h.session == l.session && h.token == token {
 			h.openGate()
-			h.dismiss()
+			h.retireAfterGuarantee()
 		}
 	}
 }
@@ -170,7 +170,7 @@ func (s *session) staleSectionBefore(wanted []wantedLock, g *gate) (blocker *hol
 func (s *session) awaitStaleSection(ctx context.Context, h *hold, name string, o options, g *gate) error {
 	if !g.isMet {
 		g.isMet = true
-		g.givesUp = s.now.mono + s.lease.length
+		g.expiringContext = s.now.mono + s.lease.length
 		s.client.warn("plumeria: %q is %s; make it stop when the lock is lost", name, staleSectionReason)
 	}
 	if o.isTry {
@@ -178,7 +178,7 @@ func (s *session) awaitStaleSection(ctx context.Context, h *hold, name string, o
 	}
 	var stuck <-chan time.Time
 	if _, hasDeadline := ctx.Deadline(); !hasDeadline && !g.isUnrelated {
-		stuck = time.After(g.givesUp - s.now.mono)
+		stuck = time.After(g.expiringContext - s.now.mono)
 	}
 	var closing <-chan struct{}
 	if !o.isOfHook {

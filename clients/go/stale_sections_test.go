@@ -30,8 +30,8 @@ func (c *outageClient) outage(t *testing.T) {
 	until(t, "a renewal", c.Client, func(s *session) bool { return s.isLive })
 }
 
-// doing starts a critical section that returns its token.
-func doing(ctx context.Context, client *Client, name string, options ...Option) *future[uint64] {
+// startSection starts a critical section that returns its token.
+func startSection(ctx context.Context, client *Client, name string, options ...Option) *future[uint64] {
 	return start(func() (token uint64, err error) {
 		err = client.Do(ctx, name, func(_ context.Context, guard *Guard) error {
 			token = guard.Token()
@@ -41,7 +41,7 @@ func doing(ctx context.Context, client *Client, name string, options ...Option) 
 	})
 }
 
-func TestC11ABareAcquireAndANestedBlockPassOnlyAtTheirOwnLocksOfASet(t *testing.T) {
+func TestC11AManualAcquireAndANestedSectionPassOnlyForTheirOwnLocksInASet(t *testing.T) {
 	c, name, ctx := commonCluster(t), t.Name(), limited(t)
 	one, other := c.connectForOutage(t, Config{}), c.connect(t, Config{})
 	set := map[string]Mode{name + "/bare": Exclusive, name + "/nested": Shared, name + "/kept": Exclusive}
@@ -62,11 +62,11 @@ func TestC11ABareAcquireAndANestedBlockPassOnlyAtTheirOwnLocksOfASet(t *testing.
 	equal(t, one.lines.count("may overlap with the"), 2)
 }
 
-func TestC11APossiblyNestedBlockWithoutADeadlineFailsAfterALease(t *testing.T) {
+func TestC11APossiblyNestedSectionWithoutADeadlineFailsAfterALease(t *testing.T) {
 	client, name, ctx := commonCluster(t).connect(t, Config{Lease: time.Hour}), t.Name(), limited(t)
-	_, stop := blocked(t, client, name)
-	earlier := doing(context.Background(), client, name)
-	untilLocalWaiters(t, client, name, 1)
+	_, stop := startBlockedWork(t, client, name)
+	earlier := startSection(context.Background(), client, name)
+	waitForLocalWaiters(t, client, name, 1)
 	// Expire the lease now, and make the client use a shorter one from here on.
 	const lease = 3 * time.Second
 	s := client.current.Load()
@@ -74,8 +74,8 @@ func TestC11APossiblyNestedBlockWithoutADeadlineFailsAfterALease(t *testing.T) {
 	s.lease.length, s.lease.start.mono = lease, s.now.mono-lease
 	s.mu.Unlock()
 	began := time.Now()
-	patient := doing(ctx, client, name)
-	token, err := doing(context.Background(), client, name).get()
+	patient := startSection(ctx, client, name)
+	token, err := startSection(context.Background(), client, name).get()
 	equal(t, token, 0)
 	expect(t, err, ErrInUse, "from outside it")
 	equal(t, time.Since(began) >= lease, true)
@@ -89,11 +89,11 @@ func TestC11APossiblyNestedBlockWithoutADeadlineFailsAfterALease(t *testing.T) {
 	}
 }
 
-func TestC11CloseWaitsForALostBlockWhoseLockIsStillTaken(t *testing.T) {
+func TestC11CloseWaitsForAStaleSectionWhoseLockIsStillHeld(t *testing.T) {
 	c, name := commonCluster(t), t.Name()
 	one, other := c.connectForOutage(t, Config{}), c.connect(t, Config{})
-	_, stop := blocked(t, one.Client, name)
-	_, stopPassed := blocked(t, one.Client, name+"/passed")
+	_, stop := startBlockedWork(t, one.Client, name)
+	_, stopPassed := startBlockedWork(t, one.Client, name+"/passed")
 	defer stopPassed()
 	entered, closes := make(chan struct{}), make(chan struct{})
 	closing := start(func() (_ any, err error) {

@@ -97,7 +97,7 @@ func (s *session) endGracePeriods() {
 func (h *hold) isSuspended() bool { return h.err == nil && !h.session.isLive }
 
 func (l *lock) hasSuspendedUser() bool {
-	return l.session.firstUser(func(h *hold) bool { return h.isSuspended() && h.uses(l) }) != nil
+	return l.session.firstNonHookHold(func(h *hold) bool { return h.isSuspended() && h.uses(l) }) != nil
 }
 
 // Confirm returns nil if the guard is valid, without sending a request. If the guard is suspended (see [OutageGrace]),
@@ -125,13 +125,13 @@ func (h *hold) awaitValid(ctx context.Context, isExplicit, mayBeFenced bool) err
 	var ended error
 	for hasWaitedALease := false; ; {
 		h.enter()
-		err := h.usability(isExplicit)
+		err := h.checkUsable(isExplicit)
 		o := s.outage
 		length := s.lease.length
 		isFencing := mayBeFenced && h.transactions > 0
 		s.mu.Unlock()
 		switch {
-		case !errors.Is(err, errSuspended) || hasOpen(ctx, anyPool{}) || isFencing && hasWaitedALease:
+		case !errors.Is(err, errSuspended) || hasOpenTx(ctx, anyTxKey{}) || isFencing && hasWaitedALease:
 			return err
 		case ended != nil:
 			return s.client.unavailable(h.name, ended)
@@ -149,8 +149,8 @@ func (h *hold) awaitValid(ctx context.Context, isExplicit, mayBeFenced bool) err
 	}
 }
 
-// usability is like confirm, but does not wait. The caller must hold the mutex.
-func (h *hold) usability(isExplicit bool) error {
+// checkUsable is like confirm, but does not wait. The caller must hold the mutex.
+func (h *hold) checkUsable(isExplicit bool) error {
 	switch {
 	case h.err != nil:
 		return h.err
@@ -167,7 +167,7 @@ func (h *hold) usability(isExplicit bool) error {
 func (h *hold) check() error {
 	h.enter()
 	defer h.session.mu.Unlock()
-	return h.usability(false)
+	return h.checkUsable(false)
 }
 
 // confirmWork confirms the hold after its work has succeeded, and returns the result of the acquisition. The work is
@@ -188,7 +188,7 @@ func (h *hold) confirmWork(ctx context.Context) error {
 // loseIfUnconfirmed runs at the end of an acquisition, and marks it as lost if a suspension is ongoing or unconfirmed.
 // Its grants are then released once their current users finish.
 func (h *hold) loseIfUnconfirmed() {
-	err := h.usability(false)
+	err := h.checkUsable(false)
 	if err == nil || h.err != nil {
 		return
 	}

@@ -9,14 +9,14 @@ import (
 
 const longGrace = OutageGrace(24 * time.Hour)
 
-// cutClient simulates an outage on the client side, while the server keeps its session.
-type cutClient struct {
+// partitionedClient simulates an outage on the client side, while the server keeps its session.
+type partitionedClient struct {
 	*outageClient
 	network network
 }
 
-func (c *cluster) connectForCut(t *testing.T, config Config) *cutClient {
-	client := new(cutClient)
+func (c *cluster) connectPartitionable(t *testing.T, config Config) *partitionedClient {
+	client := new(partitionedClient)
 	config.Dial = client.network.dial
 	client.outageClient = c.connectForOutage(t, config)
 	// Otherwise Close would wait for a primary.
@@ -24,29 +24,29 @@ func (c *cluster) connectForCut(t *testing.T, config Config) *cutClient {
 	return client
 }
 
-func (c *cutClient) cut(t *testing.T) {
+func (c *partitionedClient) cut(t *testing.T) {
 	c.network.reset(true)
 	until(t, "the end of the link", c.Client, func(s *session) bool { return s.link == nil })
 }
 
 // suspend cuts the network, and advances the clock to between 6 and 7 minutes after the lease expires.
-func (c *cutClient) suspend(t *testing.T) {
+func (c *partitionedClient) suspend(t *testing.T) {
 	c.cut(t)
 	c.clock.mono.Add(int64(time.Hour))
 }
 
-func (c *cutClient) reconnect() {
+func (c *partitionedClient) reconnect() {
 	c.network.mu.Lock()
 	defer c.network.mu.Unlock()
 	c.network.isCut = false
 }
 
-func (c *cutClient) resume(t *testing.T) {
+func (c *partitionedClient) resume(t *testing.T) {
 	c.reconnect()
 	until(t, "a renewal", c.Client, func(s *session) bool { return s.isLive })
 }
 
-func calling(call func() error) *future[any] {
+func startCall(call func() error) *future[any] {
 	return start(func() (any, error) { return nil, call() })
 }
 
@@ -58,11 +58,11 @@ type openWork struct {
 	call    *future[any]
 }
 
-type workOf func(context.Context, *hold) error
+type workFunc func(context.Context, *hold) error
 
-func beginWork(t *testing.T, call func(workOf) error) *openWork {
+func beginWork(t *testing.T, call func(workFunc) error) *openWork {
 	w, entered := &openWork{results: make(chan error, 1)}, make(chan struct{})
-	w.call = calling(func() error {
+	w.call = startCall(func() error {
 		return call(func(ctx context.Context, h *hold) error {
 			w.hold, w.ctx = h, ctx
 			close(entered)
@@ -84,14 +84,14 @@ func (w *openWork) end(err error) *future[any] {
 }
 
 func openSection(ctx context.Context, t *testing.T, client *Client, name string, options ...Option) *openWork {
-	return beginWork(t, func(work workOf) error {
+	return beginWork(t, func(work workFunc) error {
 		return client.Do(ctx, name, func(ctx context.Context, g *Guard) error { return work(ctx, g.hold) }, options...)
 	})
 }
 
 func openJob(ctx context.Context, t *testing.T, client *Client, name string, grace OutageGrace, retries bool) *openWork {
 	job := Job{Name: name, Period: must(Schedule{Period: periodMax}.PeriodAt(time.Now()))(t), RetryAfterFailure: retries}
-	return beginWork(t, func(work workOf) error {
+	return beginWork(t, func(work workFunc) error {
 		return errorOf(client.RunJobWith(ctx, job, func(ctx context.Context, run Run) error {
 			return work(ctx, run.Guard.hold)
 		}, grace))
@@ -99,7 +99,7 @@ func openJob(ctx context.Context, t *testing.T, client *Client, name string, gra
 }
 
 func TestC14TheErrorsOfASuspendedGuardMatchTheirKinds(t *testing.T) {
-	one, ctx := commonCluster(t).connectForCut(t, Config{}), limited(t)
+	one, ctx := commonCluster(t).connectPartitionable(t, Config{}), limited(t)
 	guard := must(one.Acquire(ctx, t.Name(), longGrace))(t)
 	one.suspend(t)
 	expect(t, errorOf(one.TryAcquire(ctx, t.Name())), ErrInUse, "")
@@ -110,9 +110,9 @@ func TestC14TheErrorsOfASuspendedGuardMatchTheirKinds(t *testing.T) {
 	expect(t, guard.Release(), ErrLost, "may be incomplete")
 }
 
-func TestC14TheGraceBeginsAnewForEachOutageAndCountsSleep(t *testing.T) {
+func TestC14TheGracePeriodRestartsForEachOutageAndIncludesSleep(t *testing.T) {
 	c, name, ctx := commonCluster(t), t.Name(), limited(t)
-	one := c.connectForCut(t, Config{})
+	one := c.connectPartitionable(t, Config{})
 	const grace = OutageGrace(10 * time.Minute)
 	work, late := openSection(ctx, t, one.Client, name, grace), must(one.Acquire(ctx, name+"/late", 2*grace))(t)
 	bounded := must(one.Acquire(ctx, name+"/limited", longGrace, MaxHold(2*time.Hour)))(t)
@@ -125,7 +125,7 @@ func TestC14TheGraceBeginsAnewForEachOutageAndCountsSleep(t *testing.T) {
 	// The wall-clock time catches up with the monotonic clock, and then the machine sleeps for 5 minutes.
 	one.clock.wall.Add(int64(time.Hour + 5*time.Minute))
 	// The context must be cancelled even though no application call reads the clocks.
-	untilDone(t, work.ctx)
+	waitUntilDone(t, work.ctx)
 	expect(t, work.Confirm(ctx), ErrLost, "within its outage grace")
 	check(t, late.Context().Err())
 	one.clock.mono.Add(int64(grace))
@@ -136,9 +136,9 @@ func TestC14TheGraceBeginsAnewForEachOutageAndCountsSleep(t *testing.T) {
 	expect(t, errorOf(work.end(nil).get()), ErrLost, "within its outage grace")
 }
 
-func TestC14HalfAJobIsNoSuccess(t *testing.T) {
+func TestC14AnIncompleteJobIsNotASuccess(t *testing.T) {
 	c, name, ctx := commonCluster(t), t.Name(), limited(t)
-	one := c.connectForCut(t, Config{})
+	one := c.connectPartitionable(t, Config{})
 	section, confirmed := openSection(ctx, t, one.Client, name, longGrace), openSection(ctx, t, one.Client, name+"/confirmed", longGrace)
 	job := openJob(ctx, t, one.Client, name+"/job", longGrace, true)
 	manual := must(one.Acquire(ctx, name+"/bare", longGrace))(t)
@@ -155,13 +155,13 @@ func TestC14HalfAJobIsNoSuccess(t *testing.T) {
 	}
 	check(t, confirmed.Confirm(ctx))
 	must(confirmed.end(nil).get())(t)
-	untilState(t, one.Client, name+"/job", 0, 0)
+	waitForLockState(t, one.Client, name+"/job", 0, 0)
 	must(openJob(ctx, t, one.Client, name+"/job", 0, true).end(nil).get())(t)
 }
 
 func TestC14TheLibraryConfirmsASuccessButNotAFailure(t *testing.T) {
 	c, name, ctx := commonCluster(t), t.Name(), limited(t)
-	one := c.connectForCut(t, Config{})
+	one := c.connectPartitionable(t, Config{})
 	cancelled, cancel := context.WithCancel(ctx)
 	section, job := openSection(ctx, t, one.Client, name, longGrace), openJob(ctx, t, one.Client, name+"/job", longGrace, false)
 	failing := []*openWork{
@@ -174,8 +174,8 @@ func TestC14TheLibraryConfirmsASuccessButNotAFailure(t *testing.T) {
 	one.suspend(t)
 	waiting := []*future[any]{
 		section.end(nil), job.end(nil),
-		calling(func() error { return leader.Publish(ctx, "value") }),
-		calling(func() error { return errorOf(sender.Transfer(time.Minute)) }),
+		startCall(func() error { return leader.Publish(ctx, "value") }),
+		startCall(func() error { return errorOf(sender.Transfer(time.Minute)) }),
 	}
 	failure := errors.New("failure")
 	for _, work := range failing {
@@ -200,8 +200,8 @@ func TestC14TheLibraryConfirmsASuccessButNotAFailure(t *testing.T) {
 	check(t, leader.Release())
 }
 
-func TestC14AConfirmationBesideARunningTransactionWaitsForOneLease(t *testing.T) {
-	one := commonCluster(t).connectForCut(t, Config{})
+func TestC14AConfirmationDuringARunningTransactionWaitsForOneLease(t *testing.T) {
+	one := commonCluster(t).connectPartitionable(t, Config{})
 	guard := must(one.Acquire(limited(t), t.Name(), longGrace))(t)
 	guard.countTransaction(1)
 	one.suspend(t)
@@ -217,11 +217,11 @@ func TestC14AConfirmationBesideARunningTransactionWaitsForOneLease(t *testing.T)
 }
 
 func TestC14OnlyAPublicationOutsideATransactionWaitsForItsAnswerWhileSuspended(t *testing.T) {
-	one, ctx := commonCluster(t).connectForCut(t, Config{}), limited(t)
+	one, ctx := commonCluster(t).connectPartitionable(t, Config{}), limited(t)
 	guard := must(one.Acquire(ctx, t.Name(), longGrace))(t)
 	one.cut(t)
-	inside := calling(func() error { return guard.Publish(context.WithValue(ctx, anyPool{}, ctx), "inside") })
-	outside := calling(func() error { return guard.Publish(ctx, "outside") })
+	inside := startCall(func() error { return guard.Publish(context.WithValue(ctx, anyTxKey{}, ctx), "inside") })
+	outside := startCall(func() error { return guard.Publish(ctx, "outside") })
 	until(t, "both requests", one.Client, func(s *session) bool { return s.writes == 2 })
 	one.suspend(t)
 	expect(t, errorOf(inside.get()), ErrUnavailable, "suspended")
@@ -231,8 +231,8 @@ func TestC14OnlyAPublicationOutsideATransactionWaitsForItsAnswerWhileSuspended(t
 	check(t, guard.Release())
 }
 
-func TestC14ARunWithoutRetriesStaysASuccessIfItsReportOutlastsTheGrace(t *testing.T) {
-	one := commonCluster(t).connectForCut(t, Config{})
+func TestC14ARunWithoutRetriesStaysASuccessIfItsReportOutlastsTheGracePeriod(t *testing.T) {
+	one := commonCluster(t).connectPartitionable(t, Config{})
 	job := openJob(limited(t), t, one.Client, t.Name(), OutageGrace(time.Minute), false)
 	var ofWork *context.CancelFunc
 	until(t, "", one.Client, func(*session) bool { ofWork = job.cancels[0]; return true })
@@ -247,7 +247,7 @@ func TestC14ARunWithoutRetriesStaysASuccessIfItsReportOutlastsTheGrace(t *testin
 // Applications may use unkeyed literals for these types, so adding a field would break them.
 var _, _ = Schedule{0, 0, false}, Job{"", Period{}, false, 0}
 
-func TestC14AGraceOutOfRangeIsInvalid(t *testing.T) {
+func TestC14AnOutOfRangeGracePeriodIsInvalid(t *testing.T) {
 	client, name, ctx := commonCluster(t).connect(t, Config{}), t.Name(), limited(t)
 	job := Job{Name: name, Period: Period{time.Now(), time.Now().Add(time.Hour)}}
 	expect(t, errorOf(client.RunJobWith(ctx, job, nil, Shared)), ErrInvalid, "a job accepts only")

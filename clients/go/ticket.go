@@ -54,7 +54,7 @@ func (c *Client) acquireWithTicket(ctx context.Context, name string, o options) 
 	case o.mode != Exclusive:
 		return nil, invalid("a ticket can only be used with a single exclusive lock")
 	}
-	guard, err := c.present(ctx, ticket, o)
+	guard, err := c.presentTicket(ctx, ticket, o)
 	find := func(ctx context.Context, s *session) (blockers, error) {
 		return s.blockersOfLocks(ctx, []wantedLock{{name, Exclusive}})
 	}

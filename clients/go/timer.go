@@ -5,12 +5,12 @@ import "time"
 func (s *session) onTimer() {
 	s.enter()
 	defer s.mu.Unlock()
-	s.keepTime()
+	s.runTimedWork()
 	s.replaceWaitingFlushers()
 }
 
-// keepTime does all time-driven work, and schedules its next step. The caller must hold the mutex.
-func (s *session) keepTime() {
+// runTimedWork does all time-driven work, and schedules its next step. The caller must hold the mutex.
+func (s *session) runTimedWork() {
 	if s.ended != nil {
 		return
 	}
@@ -22,10 +22,10 @@ func (s *session) keepTime() {
 	s.cache.heat.onTime(s.now.mono)
 	s.settle()
 	s.hasContexts = s.hasContexts && s.holds.Len() > 0
-	s.setTimer(s.rest())
+	s.setTimer(s.maxSleep())
 }
 
-// setTimer schedules the next step of keepTime, after the usual interval or after a longer rest.
+// setTimer schedules the next step of runTimedWork, after the usual interval or after a longer rest.
 func (s *session) setTimer(rest time.Duration) {
 	interval := min(s.config.Lease/20, 100*time.Millisecond)
 	next := max(interval, rest)
@@ -38,8 +38,8 @@ func (s *session) setTimer(rest time.Duration) {
 	s.timer.Reset(next)
 }
 
-// rest returns how long the timer can sleep before anything urgent is due, unless another goroutine enters the session.
-func (s *session) rest() time.Duration {
+// maxSleep returns how long the timer can sleep before anything urgent is due, unless another goroutine enters the session.
+func (s *session) maxSleep() time.Duration {
 	// Timers stop while the machine sleeps, so cancelling a context soon after it wakes requires reading the clocks often.
 	if s.hasContexts || s.flushers > 0 || s.cache.hot.Len() > 0 {
 		return 0

@@ -9,13 +9,13 @@ import (
 	"time"
 )
 
-func TestC3ATokenThatIsFirstReadAfterTheReleaseIsNeverSharedWithALaterUse(t *testing.T) {
+func TestC3ATokenFirstReadAfterReleaseIsNeverSharedWithALaterAcquisition(t *testing.T) {
 	var log lines
 	client, name := commonCluster(t).connect(t, Config{Logf: log.logf}), t.Name()
 	twoAcquisitions := func(options ...Option) (older, newer *Guard) {
 		older = must(client.Acquire(limited(t), name, options...))(t)
 		next := acquiring(t, client, name)
-		untilLocalWaiters(t, client, name, 1)
+		waitForLocalWaiters(t, client, name, 1)
 		check(t, older.Release())
 		newer = must(next.get())(t)
 		equal(t, newer.token, older.token)

@@ -105,7 +105,7 @@ func (h *hold) checkTransfer(within time.Duration) error {
 	case h.isJob:
 		return invalid("a run-once job's lock cannot be transferred")
 	}
-	return h.usability(false)
+	return h.checkUsable(false)
 }
 
 // awaitTransfer unlocks the session while it waits.
@@ -127,7 +127,7 @@ func (l *lock) transfer(t *transfer) *request {
 	delete(l.session.transfers, l)
 	t.isSent = true
 	return l.ask(wire.Command{Kind: wire.Release, Token: t.token, Ticket: &t.TicketUse}, func(_ uint64, outcome wire.Outcome) {
-		err := refusalIn(l.name, outcome)
+		err := rejectionError(l.name, outcome)
 		if err == nil {
 			if l.onReleased(t.token); outcome.Kind != wire.Released {
 				err = &Error{Name: l.name, Kind: ErrLost, Reason: "an operator released it by force"}

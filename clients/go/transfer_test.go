@@ -18,19 +18,19 @@ func park(t *testing.T, client *Client) string {
 	return must(must(client.Acquire(limited(t), t.Name()))(t).Transfer(time.Hour))(t)
 }
 
-func claiming(ctx context.Context, client *Client, ticket string) *future[*Guard] {
+func startClaim(ctx context.Context, client *Client, ticket string) *future[*Guard] {
 	return start(func() (*Guard, error) { return client.Claim(ctx, ticket) })
 }
 
-func untilClaim(t *testing.T, client *Client) {
+func waitForClaim(t *testing.T, client *Client) {
 	t.Helper()
 	until(t, "a claim", client, func(s *session) bool { return len(s.claims) > 0 })
 }
 
-func untilEmpty(t *testing.T, client *Client) {
+func waitUntilEmpty(t *testing.T, client *Client) {
 	t.Helper()
 	until(t, "an empty client", client, func(s *session) bool { return len(s.locks)+len(s.claims)+len(s.transfers) == 0 })
-	untilState(t, client, t.Name(), 0, 0)
+	waitForLockState(t, client, t.Name(), 0, 0)
 }
 
 // delayTickets holds back the responses to transfers and claims until resume is called. arrived is cancelled when the
@@ -85,7 +85,7 @@ func TestATransferWhoseHookKeepsFailingBecomesARelease(t *testing.T) {
 	expect(t, err, ErrLost, "revoke hook")
 	equal(t, ticket, "")
 	isRepaired.Store(true)
-	untilEmpty(t, client)
+	waitUntilEmpty(t, client)
 }
 
 func TestATransferOfAForcedLockReportsTheLoss(t *testing.T) {
@@ -95,7 +95,7 @@ func TestATransferOfAForcedLockReportsTheLoss(t *testing.T) {
 	c.force(t, forceRelease, t.Name(), guard.Token(), 0)
 	expect(t, errorOf(guard.Transfer(time.Hour)), ErrLost, "force")
 	guard.Release()
-	untilEmpty(t, client)
+	waitUntilEmpty(t, client)
 }
 
 func TestAJobCannotTransferAndAClaimCannotShare(t *testing.T) {
@@ -118,13 +118,13 @@ func TestTheGrantOfACancelledClaimGoesToItsRetryOrIsReleased(t *testing.T) {
 		arrived, resume := n.delayTickets(t)
 		expect(t, errorOf(client.Claim(arrived, ticket)), context.Canceled, "")
 		if retries {
-			retry := claiming(limited(t), client, ticket)
-			untilClaim(t, client)
+			retry := startClaim(limited(t), client, ticket)
+			waitForClaim(t, client)
 			resume()
 			check(t, must(retry.get())(t).Release())
 		}
 		resume()
-		untilEmpty(t, client)
+		waitUntilEmpty(t, client)
 		expect(t, errorOf(client.Claim(limited(t), ticket)), ErrTicketSpent, "used")
 	}
 }
@@ -136,7 +136,7 @@ func TestACancelledClaimIsNotRepeatedOnTheNextConnection(t *testing.T) {
 	n.reset(true)
 	until(t, "no link", client, func(s *session) bool { return s.link == nil })
 	ctx, cancel := context.WithCancel(limited(t))
-	first := claiming(ctx, client, ticket)
+	first := startClaim(ctx, client, ticket)
 	until(t, "a request that gets lost", client, func(s *session) bool {
 		s.outbox.again = s.outbox.take(false)
 		return len(s.outbox.again) > 0
@@ -147,7 +147,7 @@ func TestACancelledClaimIsNotRepeatedOnTheNextConnection(t *testing.T) {
 	until(t, "the cancel", client, func(s *session) bool { return len(s.locks) == 0 })
 
 	// This time the cluster executes the claim, but the response is lost.
-	untilState(t, client, t.Name(), 1, 0)
+	waitForLockState(t, client, t.Name(), 1, 0)
 	executed, execute := context.WithCancel(limited(t))
 	returned, hasReturned := context.WithCancel(limited(t))
 	defer execute()
@@ -161,7 +161,7 @@ func TestACancelledClaimIsNotRepeatedOnTheNextConnection(t *testing.T) {
 	})
 	expect(t, errorOf(client.Claim(executed, ticket)), context.Canceled, "")
 	hasReturned()
-	untilEmpty(t, client)
+	waitUntilEmpty(t, client)
 }
 
 func TestAClaimIsSentAgainAfterAnUnknownGrant(t *testing.T) {
@@ -189,8 +189,8 @@ func TestAClaimThatEndsBeforeItIsSentKeepsItsTicket(t *testing.T) {
 	n.reset(true)
 	until(t, "no link", client, func(s *session) bool { return s.link == nil })
 	expect(t, errorOf(client.Claim(within(t, 10*time.Millisecond), ticket)), context.DeadlineExceeded, "")
-	waiting := claiming(limited(t), client, ticket)
-	untilClaim(t, client)
+	waiting := startClaim(limited(t), client, ticket)
+	waitForClaim(t, client)
 	go client.Close()
 	expect(t, errorOf(waiting.get()), ErrClosed, "")
 	n.reset(false)
@@ -198,7 +198,7 @@ func TestAClaimThatEndsBeforeItIsSentKeepsItsTicket(t *testing.T) {
 	must(c.connect(t, Config{}).Claim(limited(t), ticket))(t)
 }
 
-func TestTheBlockOfAClaimWaitsForALostBlock(t *testing.T) {
+func TestAClaimsSectionWaitsForAStaleSection(t *testing.T) {
 	client := commonCluster(t).connect(t, Config{})
 	var ticket string
 	work := func(context.Context, *Guard) error { return nil }
@@ -213,7 +213,7 @@ func TestTheBlockOfAClaimWaitsForALostBlock(t *testing.T) {
 	check(t, client.DoClaim(limited(t), ticket, work))
 }
 
-func TestOnlyAFailedTransferEndsTheContextOfTheWork(t *testing.T) {
+func TestOnlyAFailedTransferCancelsTheWorksContext(t *testing.T) {
 	c := commonCluster(t)
 	client := c.connect(t, Config{})
 	check(t, client.Do(limited(t), t.Name(), func(ctx context.Context, guard *Guard) error {

@@ -33,7 +33,7 @@ type pendingTries map[string]map[tryKind]trySet
 
 type trySet map[*pendingTry]struct{}
 
-func tryOfLocks(wanted []wantedLock, o options) *pendingTry {
+func newLockTry(wanted []wantedLock, o options) *pendingTry {
 	try := &pendingTry{isJob: o.isJob()}
 	for _, one := range wanted {
 		try.targets = append(try.targets, tryTarget{one.name, tryKind{mode: one.mode}})
@@ -41,7 +41,7 @@ func tryOfLocks(wanted []wantedLock, o options) *pendingTry {
 	return try
 }
 
-func tryOfPermit(m Semaphore) *pendingTry {
+func newPermitTry(m Semaphore) *pendingTry {
 	return &pendingTry{targets: []tryTarget{{m.name, tryKind{isPermit: true, room: m.limit - m.weight}}}}
 }
 
@@ -99,28 +99,28 @@ func (s *session) beginAcquisition(h *hold, o options) {
 	}
 	h.isTentative = o.isJob() || o.isCancellation
 	if !h.isTentative {
-		s.failTriesAgainst(h)
+		s.failConflictingTries(h)
 	}
 }
 
-func (s *session) failTriesAgainst(h *hold) {
+func (s *session) failConflictingTries(h *hold) {
 	if len(s.tries) == 0 {
 		return
 	}
 	if h.permit != nil {
-		s.failTriesOfSemaphore(h.name)
+		s.failSemaphoreTries(h.name)
 	}
 	for i, l := range h.locks {
-		s.failTriesOfLock(h, l.name, Exclusive)
+		s.failLockTries(h, l.name, Exclusive)
 		if h.mode(i) == Exclusive {
-			s.failTriesOfLock(h, l.name, Shared)
+			s.failLockTries(h, l.name, Shared)
 		}
 	}
 }
 
-// failTriesOfLock leaves pending jobs alone unless the winner is a job run, because their period could otherwise end up
+// failLockTries leaves pending jobs alone unless the winner is a job run, because their period could otherwise end up
 // without a run.
-func (s *session) failTriesOfLock(winner *hold, name string, mode Mode) {
+func (s *session) failLockTries(winner *hold, name string, mode Mode) {
 	for try := range s.tries[name][tryKind{mode: mode}] {
 		if winner.isJob || !try.isJob {
 			s.tries.fail(try, heldInThisClient(name))
@@ -132,8 +132,8 @@ func heldInThisClient(name string) error {
 	return &Error{Name: name, Kind: ErrInUse, Reason: "it is held elsewhere in this client"}
 }
 
-// failTriesOfSemaphore fails the tries that do not fit alongside the session's valid permits.
-func (s *session) failTriesOfSemaphore(name string) {
+// failSemaphoreTries fails the tries that do not fit alongside the session's valid permits.
+func (s *session) failSemaphoreTries(name string) {
 	taken := s.permits.taken[name]
 	for wanted, tries := range s.tries[name] {
 		if wanted.isPermit && taken > int64(wanted.room) {
@@ -160,6 +160,6 @@ func (h *hold) onRunConfirmed() {
 	defer s.mu.Unlock()
 	h.isTentative = false
 	h.isJob = true
-	s.failTriesAgainst(h)
+	s.failConflictingTries(h)
 	s.settle()
 }

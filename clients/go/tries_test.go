@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// holdBack delays the responses to a method until resume is called. The channel is closed when the first one arrives.
-func holdBack(t *testing.T, n *network, call byte) (arrived <-chan struct{}, resume func()) {
+// delayResponses delays the responses to a method until resume is called. The channel is closed when the first one arrives.
+func delayResponses(t *testing.T, n *network, call byte) (arrived <-chan struct{}, resume func()) {
 	first, resumed := make(chan struct{}), make(chan struct{})
 	onArrival := sync.OnceFunc(func() { close(first) })
 	n.setFilter(func(method byte, answer []byte) []byte {
@@ -29,17 +29,17 @@ func holdBack(t *testing.T, n *network, call byte) (arrived <-chan struct{}, res
 func simultaneously[T any](t *testing.T, c *cluster, call func(*Client) (T, error)) (calls []*future[T]) {
 	n := new(network)
 	client := c.connect(t, Config{Dial: n.dial})
-	_, resume := holdBack(t, n, submitCall)
+	_, resume := delayResponses(t, n, submitCall)
 	for range 10 {
 		calls = append(calls, start(func() (T, error) { return call(client) }))
 	}
-	untilLocalWaiters(t, client, t.Name(), len(calls))
+	waitForLocalWaiters(t, client, t.Name(), len(calls))
 	resume()
 	return calls
 }
 
-// winnersOfTries returns how many simultaneous tries succeed. Each winner releases immediately, as does one final try.
-func winnersOfTries(t *testing.T, try func(*Client) (*Guard, error)) (winners int) {
+// countTryWinners returns how many simultaneous tries succeed. Each winner releases immediately, as does one final try.
+func countTryWinners(t *testing.T, try func(*Client) (*Guard, error)) (winners int) {
 	var used atomic.Pointer[Client]
 	for _, call := range simultaneously(t, commonCluster(t), func(client *Client) (*Guard, error) {
 		used.Store(client)
@@ -59,31 +59,31 @@ func winnersOfTries(t *testing.T, try func(*Client) (*Guard, error)) (winners in
 	return winners
 }
 
-func TestOnlyOneOfSimultaneousTriesWins(t *testing.T) {
+func TestOnlyOneOfSeveralConcurrentTriesWins(t *testing.T) {
 	for kind, given := range map[string]Caching{"hot": HotCache, "always": AlwaysCache, "never": NeverCache} {
 		t.Run(kind, func(t *testing.T) {
-			equal(t, winnersOfTries(t, func(client *Client) (*Guard, error) {
+			equal(t, countTryWinners(t, func(client *Client) (*Guard, error) {
 				return client.TryAcquire(limited(t), t.Name(), given)
 			}), 1)
 		})
 	}
 }
 
-func TestOnlyOneOfSimultaneousTriesOfASetWins(t *testing.T) {
+func TestOnlyOneOfSeveralConcurrentLockSetTriesWins(t *testing.T) {
 	locks := map[string]Mode{t.Name(): Shared, t.Name() + "/second": Exclusive}
-	equal(t, winnersOfTries(t, func(client *Client) (*Guard, error) {
+	equal(t, countTryWinners(t, func(client *Client) (*Guard, error) {
 		return client.TryAcquireAll(limited(t), locks)
 	}), 1)
 }
 
 func TestSimultaneousSharedTriesAllSucceed(t *testing.T) {
-	equal(t, winnersOfTries(t, func(client *Client) (*Guard, error) {
+	equal(t, countTryWinners(t, func(client *Client) (*Guard, error) {
 		return client.TryAcquire(limited(t), t.Name(), Shared)
 	}), 10)
 }
 
 func TestSimultaneousCallsWithATimeoutAllSucceed(t *testing.T) {
-	equal(t, winnersOfTries(t, func(client *Client) (*Guard, error) {
+	equal(t, countTryWinners(t, func(client *Client) (*Guard, error) {
 		return client.Acquire(limited(t), t.Name(), MaxWait(deadline))
 	}), 10)
 }
@@ -116,7 +116,7 @@ func TestATryFailsIfAConflictingGuardComesAndGoesBeforeItIsQueued(t *testing.T) 
 	until(t, "no pending try", client, func(s *session) bool { return len(s.tries) == 0 })
 }
 
-func TestATryOfAPermitFailsOnlyIfItsOwnClientFillsTheSemaphore(t *testing.T) {
+func TestAPermitTryFailsOnlyIfItsOwnClientFillsTheSemaphore(t *testing.T) {
 	name, listener := t.Name(), new(overtaker)
 	client := commonCluster(t).connect(t, Config{Listener: listener})
 	semaphore := client.Semaphore(name, 3)
@@ -133,7 +133,7 @@ func TestATryOfAPermitFailsOnlyIfItsOwnClientFillsTheSemaphore(t *testing.T) {
 	check(t, must(semaphore.WithWeight(2).TryAcquire(limited(t)))(t).Release())
 }
 
-func TestOnlyOneOfSimultaneousJobsRunsEvenIfItFails(t *testing.T) {
+func TestOnlyOneOfSeveralConcurrentJobsRunsEvenIfItFails(t *testing.T) {
 	var runs atomic.Int32
 	schedule := Schedule{Period: periodMax, RetryAfterFailure: true}
 	for _, call := range simultaneously(t, commonCluster(t), func(client *Client) (Once, error) {
@@ -149,7 +149,7 @@ func TestOnlyOneOfSimultaneousJobsRunsEvenIfItFails(t *testing.T) {
 	equal(t, runs.Load(), 1)
 }
 
-func runNothing(t *testing.T, client *Client, period Period) (JobResult, error) {
+func runEmptyJob(t *testing.T, client *Client, period Period) (JobResult, error) {
 	return client.RunJob(limited(t), Job{Name: t.Name(), Period: period}, func(context.Context, Run) error { return nil })
 }
 
@@ -157,16 +157,16 @@ func TestAPendingJobStillRunsAfterABriefGuard(t *testing.T) {
 	listener := new(overtaker)
 	client := commonCluster(t).connect(t, Config{Listener: listener})
 	listener.next.Store(new(func() { use(t, client, t.Name()) }))
-	equal(t, must(runNothing(t, client, Period{time.Now().Add(-time.Hour), time.Now()}))(t).Ran, true)
+	equal(t, must(runEmptyJob(t, client, Period{time.Now().Add(-time.Hour), time.Now()}))(t).Ran, true)
 }
 
 func TestSimultaneousJobsAllFindTheirPeriodDone(t *testing.T) {
 	c, period := commonCluster(t), Period{time.Now().Add(-time.Hour), time.Now()}
-	must(runNothing(t, c.connect(t, Config{}), period))(t)
+	must(runEmptyJob(t, c.connect(t, Config{}), period))(t)
 	client := c.connect(t, Config{})
 	var calls []*future[JobResult]
 	for range 100 {
-		calls = append(calls, start(func() (JobResult, error) { return runNothing(t, client, period) }))
+		calls = append(calls, start(func() (JobResult, error) { return runEmptyJob(t, client, period) }))
 	}
 	for _, call := range calls {
 		equal(t, must(call.get())(t).Done != nil, true)
@@ -177,24 +177,24 @@ func TestAJobThatIsOnlyBeingCheckedFailsNoOtherJob(t *testing.T) {
 	name, n, now := t.Name(), new(network), time.Now()
 	client := commonCluster(t).connect(t, Config{Dial: n.dial})
 	earlier, done, due := Period{now.Add(-2 * time.Hour), now}, Period{now.Add(-time.Hour), now}, Period{now, now.Add(time.Hour)}
-	must(runNothing(t, client, done))(t)
+	must(runEmptyJob(t, client, done))(t)
 
-	_, resume := holdBack(t, n, submitCall)
-	first := start(func() (JobResult, error) { return runNothing(t, client, earlier) })
-	untilLocalWaiters(t, client, name, 1)
-	next := start(func() (JobResult, error) { return runNothing(t, client, due) })
-	untilLocalWaiters(t, client, name, 2)
+	_, resume := delayResponses(t, n, submitCall)
+	first := start(func() (JobResult, error) { return runEmptyJob(t, client, earlier) })
+	waitForLocalWaiters(t, client, name, 1)
+	next := start(func() (JobResult, error) { return runEmptyJob(t, client, due) })
+	waitForLocalWaiters(t, client, name, 2)
 	resume()
 
 	equal(t, must(first.get())(t).Done != nil, true)
 	equal(t, must(next.get())(t).Ran, true)
 }
 
-func TestAJobWaitsForALocalHolderThatIsNoRun(t *testing.T) {
+func TestAJobWaitsForALocalHolderThatIsNotAJobRun(t *testing.T) {
 	client := commonCluster(t).connect(t, Config{})
 	guard := must(client.Acquire(limited(t), t.Name()))(t)
 	job := start(func() (JobResult, error) {
-		return runNothing(t, client, Period{time.Now().Add(-time.Hour), time.Now()})
+		return runEmptyJob(t, client, Period{time.Now().Add(-time.Hour), time.Now()})
 	})
 	job.isPendingFor(t, 3*tryWait)
 	check(t, guard.Release())

@@ -10,7 +10,7 @@ import (
 	"example.org/plumeria/clients/go/internal/wire"
 )
 
-func TestL32BegunHandshakesGoFirstThenUrgentLeasesThenTheNewestClient(t *testing.T) {
+func TestL32StartedHandshakesGoFirstThenUrgentLeasesThenTheNewestClient(t *testing.T) {
 	all, now := new(turns), time.Now()
 	spare := all.join(&all.spare, time.Time{})
 	older, newer := all.join(&all.arriving, time.Time{}), all.join(&all.arriving, time.Time{})
@@ -35,7 +35,7 @@ func TestL32ADialThatIsCancelledLeavesTheQueueOfTurns(t *testing.T) {
 
 // A slow link and a hung member look the same here: the first message is sent, and no response arrives.
 func TestL32HandshakesThatWaitForTheNetworkHoldNoTurn(t *testing.T) {
-	_, q := queuedClient(t, time.Hour)
+	_, q := gatedClient(t, time.Hour)
 	all := &turns{free: 1}
 	ctx, cancel := context.WithCancel(limited(t))
 	var dials []*future[*wire.Conn]
@@ -57,7 +57,7 @@ func TestL32HandshakesThatWaitForTheNetworkHoldNoTurn(t *testing.T) {
 }
 
 func TestL32AHandshakeThatWaitsForATurnDoesNotAge(t *testing.T) {
-	_, q := queuedClient(t, time.Hour)
+	_, q := gatedClient(t, time.Hour)
 	all := new(turns)
 	waiting := &dial{endpoint: "busy:1"}
 	waiting.began.Store(new(time.Now().Add(-time.Hour)))

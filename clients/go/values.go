@@ -51,7 +51,7 @@ func (g *Guard) askForApplication(ctx context.Context, c wire.Call[wire.Written]
 		defer stop()
 		var err error
 		for err == nil && asking.Err() == nil {
-			sleep(asking, callPause)
+			sleep(asking, callRetryDelay)
 			err = g.awaitValid(asking, false, true)
 		}
 		refusal <- err

@@ -56,7 +56,7 @@ func (w *wait) end(err error) bool {
 
 // await unlocks the session while it waits. When it returns, the wait is over, and finish has removed it from the
 // queues. See options for triesUntil.
-func (s *session) await(ctx context.Context, name string, w *wait, triesUntil time.Duration, hasSeenUse func() bool,
+func (s *session) await(ctx context.Context, name string, w *wait, triesUntil time.Duration, hasSeenInUse func() bool,
 	finish func(error)) {
 	reason := errInterrupted
 	s.waiting++
@@ -72,25 +72,25 @@ func (s *session) await(ctx context.Context, name string, w *wait, triesUntil ti
 	deadline := max(s.now.mono+s.timeout(answerWait), triesUntil)
 	ended := s.block(ctx, w, deadline)
 	for wasServed := true; ended == nil && !w.isOver && s.now.mono < deadline && !(wasServed && s.isServed()); {
-		if wasServed = s.isServed(); hasSeenUse() {
+		if wasServed = s.isServed(); hasSeenInUse() {
 			w.onInUse()
 		}
 		ended = s.block(ctx, w, deadline)
 	}
-	reason = s.reasonToGiveUp(name, w, hasSeenUse, ended)
+	reason = s.reasonToGiveUp(name, w, hasSeenInUse, ended)
 }
 
 // reasonToGiveUp turns the result of block into an error. It reports "in use" only if a server or a local user has said
 // so (L18, C6).
-func (s *session) reasonToGiveUp(name string, w *wait, hasSeenUse func() bool, ended error) error {
+func (s *session) reasonToGiveUp(name string, w *wait, hasSeenInUse func() bool, ended error) error {
 	switch {
 	case w.isOver:
 		return nil
 	case !s.isServed():
 		return s.client.unavailable(name, ended)
-	case hasSeenUse() && ended == nil:
+	case hasSeenInUse() && ended == nil:
 		return &Error{Name: name, Kind: ErrInUse}
-	case hasSeenUse():
+	case hasSeenInUse():
 		return endedInUse(name, ended, "it is in use; retry later, or wait longer")
 	case ended == context.Canceled:
 		return &Error{Name: name, Kind: ended}

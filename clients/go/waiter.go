@@ -69,8 +69,8 @@ func (w *waiter) wanted() []wantedLock {
 	return wanted
 }
 
-// hasSeenUse reports whether a local user or the server has kept one of the locks from this waiter (C6).
-func (w *waiter) hasSeenUse() bool {
+// hasSeenInUse reports whether a local user or the server has kept one of the locks from this waiter (C6).
+func (w *waiter) hasSeenInUse() bool {
 	for _, want := range w.wants {
 		if want.lock.inUseUpTo >= w.arrival || want.lock.isBusy() {
 			return true
@@ -88,25 +88,25 @@ func (w *waiter) explain(err error) error {
 	}
 	explained := *own
 	for _, want := range w.wants {
-		if want.lock.isUsedAgainst(want.mode) {
+		if want.lock.hasConflictingUser(want.mode) {
 			explained.Name = want.lock.name
 			explained.Reason = "it is held elsewhere in this client"
 			return &explained
 		}
 	}
-	explained.nameSet(w.wanted())
+	explained.listSetNames(w.wanted())
 	return &explained
 }
 
 // inUseElsewhere returns the error for a holder's answer that it is using the lock.
 func inUseElsewhere(wanted []wantedLock) error {
 	err := &Error{Name: wanted[0].name, Kind: ErrInUse}
-	err.nameSet(wanted)
+	err.listSetNames(wanted)
 	return err
 }
 
-// nameSet makes an "in use" error list all the locks, if there are several.
-func (e *Error) nameSet(wanted []wantedLock) {
+// listSetNames makes an "in use" error list all the locks, if there are several.
+func (e *Error) listSetNames(wanted []wantedLock) {
 	if len(wanted) == 1 {
 		return
 	}
@@ -118,8 +118,8 @@ func (e *Error) nameSet(wanted []wantedLock) {
 	e.Reason = "at least one of these locks is in use"
 }
 
-// isGathered reports whether the request for the set can be sent.
-func (w *waiter) isGathered() bool {
+// isSetReadyToSend reports whether the request for the set can be sent.
+func (w *waiter) isSetReadyToSend() bool {
 	for _, want := range w.wants {
 		if want.lock.front() != w || !want.lock.isBlank() {
 			return false
@@ -128,9 +128,9 @@ func (w *waiter) isGathered() bool {
 	return true
 }
 
-// dissolve abandons a lock set's request after one of its locks has lost its queue position or grant. The other locks
+// abandonSetRequest abandons a lock set's request after one of its locks has lost its queue position or grant. The other locks
 // give up theirs too, and the set is requested again.
-func (w *waiter) dissolve() {
+func (w *waiter) abandonSetRequest() {
 	w.number = 0
 	for _, want := range w.wants {
 		w.session.touch(want.lock)

@@ -160,7 +160,7 @@ func (w *Watch) Next(ctx context.Context) (Event, error) {
 			w.resumes = false
 			return Event{Kind: EventResumed}, nil
 		}
-		q := w.currentQuestion()
+		q := w.currentRequest()
 		changed := w.client.changes.next()
 		// Nil except during an outage, so that thousands of idle watches cause no wake-ups.
 		var outageLasts <-chan time.Time
@@ -209,8 +209,8 @@ func (w *Watch) untilSilence() (left time.Duration, isCutOff bool) {
 	return time.Until(w.silentFrom), true
 }
 
-// currentQuestion returns the request in progress, starting one if necessary.
-func (w *Watch) currentQuestion() *question {
+// currentRequest returns the request in progress, starting one if necessary.
+func (w *Watch) currentRequest() *question {
 	if w.question == nil {
 		ctx, cancel := context.WithCancel(context.Background())
 		q := &question{answers: make(chan watchAnswer, 1), cancel: cancel}
@@ -266,7 +266,7 @@ func (w *Watch) covers(name string) bool { return !w.isExact || name == w.prefix
 func (w *Watch) fetch(ctx context.Context, s *session, from wire.Position, wait time.Duration) (wire.Changes, error) {
 	changes, err := callWith(ctx, s, fetchCall, func(isFull bool) wire.Call[wire.Changes] {
 		if w.isSilent.Load() {
-			wait = min(wait, callPause)
+			wait = min(wait, callRetryDelay)
 		} else if isFull {
 			wait = min(wait, watchWaitInTurn)
 		}

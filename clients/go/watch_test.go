@@ -16,7 +16,7 @@ func expectEvents(t *testing.T, watch *Watch, kinds ...EventKind) {
 	}
 }
 
-func TestL27AFollowerSeesEachLeaderAndAValueEndsWithItsUser(t *testing.T) {
+func TestL27AFollowerSeesEachLeaderAndAValueIsClearedWithItsAcquisition(t *testing.T) {
 	c, name, ctx := commonCluster(t), t.Name(), limited(t)
 	one, other := c.connect(t, Config{Caching: AlwaysCache}), c.connect(t, Config{})
 	leader := must(one.Acquire(ctx, name))(t)
@@ -75,7 +75,7 @@ func positionIn(answer []byte) []byte {
 	return answer[start:]
 }
 
-func TestL26AStateOfSeveralPagesContainsTheChangesBetweenThemOnce(t *testing.T) {
+func TestL26AMultiPageStateIncludesChangesBetweenPagesExactlyOnce(t *testing.T) {
 	c, prefix, ctx := ownCluster(t, 1, nil), t.Name()+"/", limited(t)
 	holder := holderOfTwoPages(t, c, prefix)
 	early := must(holder.Acquire(ctx, prefix+"a"))(t)
@@ -95,7 +95,7 @@ func TestL26AStateOfSeveralPagesContainsTheChangesBetweenThemOnce(t *testing.T) 
 	check(t, early.Release())
 	must(holder.Acquire(ctx, prefix+"b"))(t)
 	acquiring(t, c.connect(t, Config{}), prefix+"z")
-	untilState(t, holder, prefix+"z", 1, 1)
+	waitForLockState(t, holder, prefix+"z", 1, 1)
 	close(resume)
 
 	equal(t, must(state.get())(t).Kind, EventState)
@@ -140,7 +140,7 @@ func TestL26APageFromAnotherPrimaryRestartsTheRead(t *testing.T) {
 	equal(t, len(watch.Lock(prefix+"z").Holders), 1)
 }
 
-func TestL26AWatchReadsTheStateAgainAfterARestartOfTheServer(t *testing.T) {
+func TestL26AWatchRereadsTheStateAfterAServerRestart(t *testing.T) {
 	c := ownCluster(t, 1, nil)
 	client := c.connect(t, Config{Lease: time.Hour})
 	watch := client.Watch("")

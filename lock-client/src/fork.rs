@@ -16,7 +16,7 @@ use std::task::Poll;
 use futures::FutureExt;
 
 /// The process that created the first client.
-static FIRST: OnceLock<Origin> = OnceLock::new();
+static FIRST_PROCESS: OnceLock<Origin> = OnceLock::new();
 
 /// Identifies the process in which a client was created.
 #[derive(Clone, Debug, Default)]
@@ -26,7 +26,7 @@ impl Origin {
     /// The current process. Returns an error if the system has no memory for a fork handler.
     pub(crate) fn current() -> io::Result<Self> {
         let origin = Origin(forkguard::Guard::try_new().map_err(io::Error::other)?);
-        FIRST.get_or_init(|| origin.clone());
+        FIRST_PROCESS.get_or_init(|| origin.clone());
         Ok(origin)
     }
 
@@ -46,7 +46,7 @@ impl Origin {
         future: impl Future<Output = Result<T, E>>,
     ) -> impl Future<Output = Result<T, E>> {
         // An async function would reserve space for the future in addition to the box.
-        let mut confined = Confined { origin: self, future: Some(Box::pin(future)) };
+        let mut confined = LeakOnFork { origin: self, future: Some(Box::pin(future)) };
         let result = poll_fn(move |context| match &mut confined.future {
             Some(future) if !confined.origin.is_forked() => future.as_mut().poll(context).map(Some),
             _ => Poll::Ready(None),
@@ -56,12 +56,12 @@ impl Origin {
 }
 
 /// A future that is leaked in a forked process.
-struct Confined<'a, F> {
+struct LeakOnFork<'a, F> {
     origin: &'a Origin,
     future: Option<Pin<Box<F>>>,
 }
 
-impl<F> Drop for Confined<'_, F> {
+impl<F> Drop for LeakOnFork<'_, F> {
     fn drop(&mut self) {
         if self.origin.is_forked() {
             std::mem::forget(self.future.take());
@@ -72,7 +72,7 @@ impl<F> Drop for Confined<'_, F> {
 /// The suffix for error messages from an inherited client. It is empty unless the current process has inherited a
 /// client.
 pub(crate) fn hint() -> &'static str {
-    if FIRST.get().is_some_and(Origin::is_forked) {
+    if FIRST_PROCESS.get().is_some_and(Origin::is_forked) {
         " (a client created before fork() cannot be used in the child process)"
     } else {
         ""

@@ -45,9 +45,9 @@ fn main() -> ExitCode {
         l29_futures_that_waited_at_the_fork_fail_in_the_child_and_continue_in_the_parent,
         l29_drops_in_a_child_wait_for_no_thread_of_the_parent_and_leave_its_session_alone,
         l29_a_child_can_connect_a_client_of_its_own,
-        l3_two_children_get_different_sessions_also_if_they_ask_to_share_a_connection,
+        l3_two_children_get_different_sessions_even_if_they_ask_to_share_a_connection,
         c4_a_child_stays_with_the_cluster_of_its_parent,
-        c9_a_client_has_no_descriptor_after_its_close_and_drop,
+        c9_a_closed_and_dropped_client_leaks_no_file_descriptor,
     ];
     libtest_mimic::run(&Arguments { test_threads: Some(1), ..Arguments::from_args() }, tests).exit_code()
 }
@@ -234,7 +234,7 @@ fn l29_a_child_can_connect_a_client_of_its_own() {
     });
 }
 
-fn l3_two_children_get_different_sessions_also_if_they_ask_to_share_a_connection() {
+fn l3_two_children_get_different_sessions_even_if_they_ask_to_share_a_connection() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster.addresses());
     for holders in 1..=2 {
@@ -260,7 +260,7 @@ fn c4_a_child_stays_with_the_cluster_of_its_parent() {
 }
 
 /// This runs in a child, where no other thread changes the descriptors.
-fn c9_a_client_has_no_descriptor_after_its_close_and_drop() {
+fn c9_a_closed_and_dropped_client_leaks_no_file_descriptor() {
     let cluster = Cluster::start(1);
     in_child(cluster.addresses(), |addresses| {
         let after_a_client = || {

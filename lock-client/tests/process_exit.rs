@@ -62,8 +62,8 @@ fn main() -> Result<ExitCode, AnyError> {
     tests.push(Trial::test("a_lock_in_use_at_the_exit_is_left_to_the_lease", a_lock_in_use_at_the_exit));
     tests.push(Trial::test("a_drop_without_an_answer_returns_soon", a_drop_without_an_answer_returns_soon));
     tests.push(Trial::test(
-        "a_drop_beside_a_guard_in_use_does_not_end_it",
-        a_drop_beside_a_guard_in_use_does_not_end_it,
+        "dropping_a_client_does_not_invalidate_a_guard_in_use",
+        dropping_a_client_does_not_invalidate_a_guard_in_use,
     ));
     Ok(libtest_mimic::run(&Arguments::from_args(), tests).exit_code())
 }
@@ -122,7 +122,7 @@ fn a_drop_without_an_answer_returns_soon() -> Result<(), Failed> {
     Ok(())
 }
 
-fn a_drop_beside_a_guard_in_use_does_not_end_it() -> Result<(), Failed> {
+fn dropping_a_client_does_not_invalidate_a_guard_in_use() -> Result<(), Failed> {
     let cluster = Cluster::start(1);
     let client = block_on(LockClient::builder(cluster.addresses()).connect())?;
     let first = block_on(client.acquire("a", Mode::Exclusive))?;

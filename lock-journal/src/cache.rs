@@ -14,9 +14,9 @@ use crate::objects;
 use crate::storage::in_parallel;
 
 /// Log size, in entries and bytes, at which the client starts writing its objects in the background.
-const LOG_LONG: (usize, usize) = (128, 16 << 20);
+const LOG_FLUSH_THRESHOLD: (usize, usize) = (128, 16 << 20);
 /// Log size, in entries and bytes, at which commits wait for those writes. This bounds the work of a replay.
-const LOG_FULL: (usize, usize) = (1024, 64 << 20);
+const LOG_STALL_THRESHOLD: (usize, usize) = (1024, 64 << 20);
 /// How long the request to end the session may delay returning an error.
 const ABANDON_WAIT: Duration = Duration::from_secs(2);
 
@@ -66,13 +66,13 @@ impl State {
 
 /// A locked object, with its state at the time it was locked.
 #[derive(Debug)]
-pub(crate) struct Locked {
+pub(crate) struct LockedObject {
     pub(crate) guard: LockGuard,
     pub(crate) object: Object,
 }
 
 /// Checks that a transaction has not lost any of its locks.
-pub(crate) fn check(locked: &BTreeMap<String, Locked>) -> Result<(), Error> {
+pub(crate) fn check(locked: &BTreeMap<String, LockedObject>) -> Result<(), Error> {
     if locked.values().all(|locked| locked.guard.is_valid()) { Ok(()) } else { Err(Error::LockLost) }
 }
 
@@ -98,7 +98,7 @@ impl Cache {
     }
 
     /// Appends a transaction to the log, and then updates the cache (J1).
-    pub(crate) async fn commit(&self, locked: &BTreeMap<String, Locked>, changes: Changes) -> Result<(), Error> {
+    pub(crate) async fn commit(&self, locked: &BTreeMap<String, LockedObject>, changes: Changes) -> Result<(), Error> {
         let mut tail = self.tail.lock().await;
         let Tail::Open(number) = *tail else { return Err(Error::Ended) };
         let entry = Entry { number, changes };
@@ -106,7 +106,7 @@ impl Cache {
         if file.len() > TRANSACTION_MAX_BYTES {
             return Err(Error::TooLarge(file.len()));
         }
-        if self.state.lock().log_reaches(LOG_FULL) {
+        if self.state.lock().log_reaches(LOG_STALL_THRESHOLD) {
             self.flush().await?;
         }
         // If a guard becomes invalid after this check, the revoke hook waits for the append.
@@ -122,7 +122,7 @@ impl Cache {
         }
         state.entries.insert(number, file.len());
         state.log_bytes += file.len();
-        if state.log_reaches(LOG_LONG) {
+        if state.log_reaches(LOG_FLUSH_THRESHOLD) {
             self.log_is_long.notify_one();
         }
         *tail = Tail::Open(number + 1);
@@ -178,7 +178,7 @@ impl Cache {
     }
 
     pub(crate) async fn flush_if_long(&self) -> Result<(), Error> {
-        if self.state.lock().log_reaches(LOG_LONG) { self.flush().await } else { Ok(()) }
+        if self.state.lock().log_reaches(LOG_FLUSH_THRESHOLD) { self.flush().await } else { Ok(()) }
     }
 
     /// Writes all objects, deletes the log, and ends the session.

@@ -26,7 +26,7 @@ use crate::root::Root;
 /// Maximum number of concurrent requests. Each needs a thread and a few file descriptors.
 const REQUESTS_MAX: usize = 64;
 /// Number of files that one call deletes concurrently.
-const DELETES_AT_ONCE: usize = 10;
+const CONCURRENT_DELETES_MAX: usize = 10;
 
 /// Opens an existing directory as a store that flushes its writes to disk.
 ///
@@ -35,7 +35,11 @@ const DELETES_AT_ONCE: usize = 10;
 pub fn folder(path: impl AsRef<std::path::Path>) -> Result<Arc<dyn ObjectStore>, Error> {
     let files = LocalFileSystem::new_with_prefix(&path)?.with_fsync(true).with_automatic_cleanup(true);
     let root = fs::canonicalize(&path).map_err(|error| failed(path.as_ref(), &error))?;
-    Ok(Arc::new(Folder { files, root: Arc::new(Root::new(root)), threads: Arc::new(Semaphore::new(REQUESTS_MAX)) }))
+    Ok(Arc::new(DirectoryStore {
+        files,
+        root: Arc::new(Root::new(root)),
+        threads: Arc::new(Semaphore::new(REQUESTS_MAX)),
+    }))
 }
 
 /// A failed write to a directory. A retry would prove nothing, because Linux reports a failed flush only once.
@@ -49,18 +53,18 @@ pub(crate) fn is_final(error: &StoreError) -> bool {
 }
 
 #[derive(Clone, Debug)]
-struct Folder {
+struct DirectoryStore {
     files: LocalFileSystem,
     root: Arc<Root>,
     threads: Arc<Semaphore>,
 }
 
-impl Folder {
+impl DirectoryStore {
     /// Runs a request for `location` in the root directory that contains its journal.
     async fn request<T: Send + 'static>(
         &self,
         location: &Path,
-        work: impl FnOnce(&Entered<'_>, &Path) -> Result<T> + Send + 'static,
+        work: impl FnOnce(&OpenRoot<'_>, &Path) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let root = Arc::clone(&self.root);
         let location = location.clone();
@@ -72,7 +76,7 @@ impl Folder {
             let result = root.enter(&location, |entered| {
                 let files = LocalFileSystem::new().with_fsync(true);
                 let files = PrefixStore::new(files, Path::from_absolute_path(entered)?);
-                work(&Entered { files, root: entered }, &location)
+                work(&OpenRoot { files, root: entered }, &location)
             });
             drop((answer.send(result), permit));
         };
@@ -82,17 +86,17 @@ impl Folder {
 }
 
 /// The root directory, held open for one request.
-struct Entered<'a> {
+struct OpenRoot<'a> {
     files: PrefixStore<LocalFileSystem>,
     root: &'a std::path::Path,
 }
 
-impl Entered<'_> {
+impl OpenRoot<'_> {
     fn put(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
         let write_failed = |error| StoreError::Generic { store: "folder", source: Box::new(WriteFailed(error)) };
-        match finished(self.files.put_opts(location, payload, options)) {
+        match resolve_now(self.files.put_opts(location, payload, options)) {
             Err(exists @ StoreError::AlreadyExists { .. }) => {
-                self.flush_name(location).map_err(write_failed)?;
+                self.flush_parent_dirs(location).map_err(write_failed)?;
                 Err(exists)
             }
             Err(error @ StoreError::Generic { .. }) if !is_race_with_cleanup(&error) => Err(write_failed(error)),
@@ -102,7 +106,7 @@ impl Entered<'_> {
 
     /// Flushes every directory from the file's parent up to the root. The writer flushed the file's content before
     /// giving it its name, but may have failed after that.
-    fn flush_name(&self, location: &Path) -> Result<()> {
+    fn flush_parent_dirs(&self, location: &Path) -> Result<()> {
         let file = self.root.join(location.as_ref());
         for directory in file.ancestors().skip(1).take_while(|directory| directory.starts_with(self.root)) {
             unless_absent(directory, File::open(directory).and_then(|directory| directory.sync_all()))?;
@@ -112,7 +116,7 @@ impl Entered<'_> {
 
     /// Deletes a file, along with any directories below the root that this leaves empty.
     fn delete(&self, location: &Path) -> Result<Path> {
-        finished(self.files.delete(location))?;
+        resolve_now(self.files.delete(location))?;
         let file = self.root.join(location.as_ref());
         drop(file.ancestors().skip(1).take_while(|directory| *directory != self.root).try_for_each(fs::remove_dir));
         Ok(location.clone())
@@ -136,7 +140,7 @@ impl Entered<'_> {
                 self.walk(&location, found)?;
             } else if metadata.is_file() && !is_temporary(&name) {
                 // `head` returns the metadata in the object store's format, which includes an ETag.
-                match finished(self.files.head(&location)) {
+                match resolve_now(self.files.head(&location)) {
                     Ok(file) => found.push(ObjectMeta { location, ..file }),
                     Err(StoreError::NotFound { .. }) => {}
                     Err(error) => return Err(error),
@@ -148,7 +152,7 @@ impl Entered<'_> {
 }
 
 /// Returns the result of a [`LocalFileSystem`] call made on a thread without a runtime.
-fn finished<T>(call: impl Future<Output = T>) -> T {
+fn resolve_now<T>(call: impl Future<Output = T>) -> T {
     call.now_or_never().expect("without a runtime, the call blocks until it has finished")
 }
 
@@ -170,14 +174,14 @@ pub(crate) fn failed(path: &std::path::Path, error: &dyn fmt::Display) -> StoreE
     StoreError::Generic { store: "folder", source: format!("{}: {error}", path.display()).into() }
 }
 
-impl fmt::Display for Folder {
+impl fmt::Display for DirectoryStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.files.fmt(f)
     }
 }
 
 #[async_trait]
-impl ObjectStore for Folder {
+impl ObjectStore for DirectoryStore {
     async fn put_opts(&self, location: &Path, payload: PutPayload, options: PutOptions) -> Result<PutResult> {
         self.request(location, |root, location| root.put(location, payload, options)).await
     }
@@ -185,7 +189,7 @@ impl ObjectStore for Folder {
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
         let this = self.clone();
         let prefix = prefix.cloned().unwrap_or_default();
-        let walk = |root: &Entered<'_>, prefix: &Path| {
+        let walk = |root: &OpenRoot<'_>, prefix: &Path| {
             let mut found = Vec::new();
             root.walk(prefix, &mut found).map(|()| found)
         };
@@ -195,7 +199,7 @@ impl ObjectStore for Folder {
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
         let mut file =
-            self.request(location, |root, location| finished(root.files.get_opts(location, options))).await?;
+            self.request(location, |root, location| resolve_now(root.files.get_opts(location, options))).await?;
         file.meta.location = location.clone();
         if let GetResultPayload::File(_, path) = &mut file.payload {
             *path = self.root.path.join(location.as_ref());
@@ -209,7 +213,7 @@ impl ObjectStore for Folder {
             let this = this.clone();
             async move { this.request(&location?, |root, location| root.delete(location)).await }
         };
-        locations.map(delete).buffered(DELETES_AT_ONCE).boxed()
+        locations.map(delete).buffered(CONCURRENT_DELETES_MAX).boxed()
     }
 
     async fn put_multipart_opts(&self, at: &Path, options: PutMultipartOptions) -> Result<Box<dyn MultipartUpload>> {

@@ -99,7 +99,7 @@ mod tests {
         }
 
         #[test]
-        fn different_names_differ_in_more_than_case(one in "[aA/=2f.é]{1,3}", other in "[aA/=2f.é]{1,3}") {
+        fn escaped_names_stay_distinct_when_case_is_ignored(one in "[aA/=2f.é]{1,3}", other in "[aA/=2f.é]{1,3}") {
             prop_assert_eq!(escape(&one)?.eq_ignore_ascii_case(&escape(&other)?), one == other);
         }
     }

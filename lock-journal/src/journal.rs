@@ -9,7 +9,7 @@ use object_store::ObjectStore;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use crate::cache::{Cache, Locked};
+use crate::cache::{Cache, LockedObject};
 use crate::error::Error;
 use crate::format::escape;
 use crate::log::Log;
@@ -120,7 +120,7 @@ impl Journal {
     }
 
     /// Acquires the locks one by one, because a lock set would first release the cached locks and evict their objects.
-    async fn lock(&self, names: &BTreeSet<String>, mode: Mode) -> Result<BTreeMap<String, Locked>, Error> {
+    async fn lock(&self, names: &BTreeSet<String>, mode: Mode) -> Result<BTreeMap<String, LockedObject>, Error> {
         let lock_name = |name: &String| {
             escape(name)?;
             Ok(LockName::new(format!("{}{name}", self.prefix)).map_err(AcquireError::from)?)
@@ -135,7 +135,7 @@ impl Journal {
             let reads = names.iter().zip(&guards).map(|(name, guard)| self.cache.get(name, guard)).collect();
             let objects = in_parallel(reads).await;
             if guards.iter().all(LockGuard::is_valid) {
-                let locked = guards.into_iter().zip(objects?).map(|(guard, object)| Locked { guard, object });
+                let locked = guards.into_iter().zip(objects?).map(|(guard, object)| LockedObject { guard, object });
                 return Ok(names.iter().cloned().zip(locked).collect());
             }
         }

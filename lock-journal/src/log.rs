@@ -12,7 +12,7 @@ use object_store::path::Path;
 
 use crate::error::Error;
 use crate::format::SEAL;
-use crate::storage::{Storage, numbered};
+use crate::storage::{Storage, numbered_path};
 
 /// Maximum size of a transaction's log entry, which contains the changed objects' names and values.
 pub const TRANSACTION_MAX_BYTES: usize = 16 << 20;
@@ -40,25 +40,25 @@ impl Log {
         Ok(names.into_iter().map(|name| Log::named(storage, name)).collect())
     }
 
-    fn registration(&self) -> Path {
+    fn registration_path(&self) -> Path {
         self.storage.path(["open", &self.name])
     }
 
     pub(crate) async fn register(&self) -> Result<(), Error> {
-        self.storage.create(&self.registration(), Bytes::new()).await.map(drop)
+        self.storage.create(&self.registration_path(), Bytes::new()).await.map(drop)
     }
 
     pub(crate) async fn unregister(&self) -> Result<(), Error> {
-        self.storage.delete(vec![self.registration()]).await
+        self.storage.delete(vec![self.registration_path()]).await
     }
 
     /// The file that exists while a client replays the log (J5).
-    pub(crate) fn closing(&self) -> Path {
+    pub(crate) fn closing_path(&self) -> Path {
         self.directory.clone().join("closing")
     }
 
     pub(crate) fn entry(&self, number: u64) -> Path {
-        numbered(&self.directory, number)
+        numbered_path(&self.directory, number)
     }
 
     /// Creates the owner's next entry. If this returns [`Error::Ended`], no replay has seen the entry or ever will.
@@ -80,7 +80,7 @@ impl Log {
     /// Deletes entries whose objects have been written. The entry `numbers.end` must already exist (J5). Returns false,
     /// and deletes nothing, if another client is sealing the log.
     pub(crate) async fn trim(&self, numbers: Range<u64>) -> Result<bool, Error> {
-        if self.storage.read(&self.closing()).await?.is_some() {
+        if self.storage.read(&self.closing_path()).await?.is_some() {
             return Ok(false);
         }
         self.delete(numbers).await.map(|()| true)

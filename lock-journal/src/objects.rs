@@ -6,7 +6,7 @@ use object_store::path::Path;
 
 use crate::error::Error;
 use crate::format::{Object, decode, encode, escape, is_intact};
-use crate::storage::{Storage, numbered};
+use crate::storage::{Storage, numbered_path};
 
 fn directory(storage: &Storage, name: &str) -> Result<Path, Error> {
     Ok(storage.path(["objects", &escape(name)?]))
@@ -19,7 +19,7 @@ pub(crate) async fn load(storage: &Storage, name: &str) -> Result<Object, Error>
     let Some(version) = storage.numbers(&directory).await?.pop() else {
         return storage.check_id().await.map(|()| Object::default());
     };
-    let path = numbered(&directory, version);
+    let path = numbered_path(&directory, version);
     let object = storage.read_expecting(&path, is_intact).await?.and_then(|file| decode::<Object>(&file));
     object.filter(|object| object.version == version).ok_or(Error::Damaged(path))
 }
@@ -35,12 +35,12 @@ pub(crate) async fn store(storage: &Storage, name: &str, object: Object) -> Resu
     }
     // A listed file with this version may be left over from a failed write, so create it again (J8).
     if stored <= object.version {
-        let path = numbered(&directory, object.version);
+        let path = numbered_path(&directory, object.version);
         let file = encode(&object);
         let found = storage.create(&path, file.clone()).await?;
         if found != file && decode::<Object>(&found).is_none() {
             return Err(Error::Damaged(path));
         }
     }
-    storage.delete(versions.into_iter().map(|version| numbered(&directory, version)).collect()).await
+    storage.delete(versions.into_iter().map(|version| numbered_path(&directory, version)).collect()).await
 }

@@ -12,7 +12,7 @@ use crate::storage::Storage;
 
 /// Number of requests that race to create the same file. Some servers check the condition before they write, so they
 /// only reject a second create once the first has finished.
-const RIVALS: u8 = 4;
+const RACING_REQUESTS: u8 = 4;
 
 /// How `open` treats a bucket that retains deleted files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,9 +43,9 @@ pub(crate) async fn probe(storage: &Storage, versioning: Versioning) -> Result<(
 async fn race(store: &dyn ObjectStore, path: &Path) -> Result<Option<String>, Error> {
     let unsupported = || Error::Unsupported(store.to_string());
     let create = |rival| store.put_opts(path, vec![rival].into(), PutMode::Create.into());
-    let mut results = join_all((0..RIVALS).map(create)).await;
+    let mut results = join_all((0..RACING_REQUESTS).map(create)).await;
     // The last create comes after the race, so it runs into a file that has been fully written.
-    results.push(create(RIVALS).await);
+    results.push(create(RACING_REQUESTS).await);
 
     let mut created_versions = Vec::new();
     let mut has_refusal = false;

@@ -29,7 +29,7 @@ pub(crate) async fn replay(log: &Log) -> Result<(), Error> {
     let changes = read(log, &numbers).await?;
     in_parallel(changes.iter().map(|(name, object)| objects::store(storage, name, object.clone())).collect()).await?;
     log.delete(numbers).await?;
-    storage.delete(vec![log.closing()]).await?;
+    storage.delete(vec![log.closing_path()]).await?;
     tracing::info!(log = log.name, objects = changes.len(), "replayed another session's journal log");
     log.unregister().await
 }
@@ -37,7 +37,7 @@ pub(crate) async fn replay(log: &Log) -> Result<(), Error> {
 /// Claims the owner's next entry number, and returns it (J4). An owner that is still appending cannot trim, so at worst
 /// the loop continues until its log is full.
 async fn seal(log: &Log) -> Result<u64, Error> {
-    log.storage.create(&log.closing(), Bytes::new()).await?;
+    log.storage.create(&log.closing_path(), Bytes::new()).await?;
     let mut number = log.storage.numbers(&log.directory).await?.pop().unwrap_or(1);
     while log.storage.create(&log.entry(number), SEAL).await? != SEAL {
         number += 1;

@@ -14,7 +14,7 @@ use crate::folder;
 use crate::format::{FORMAT, FORMAT_FILE, escape};
 
 /// Maximum number of requests in flight per operation. Enough to hide a bucket's latency.
-const REQUESTS_AT_ONCE: usize = 16;
+const CONCURRENT_REQUESTS_MAX: usize = 16;
 /// Delays between attempts to create a file. The bucket client has its own retries, but does not retry a conditional
 /// write whose response was lost.
 const RETRY_PAUSES: [Duration; 3] = [Duration::from_millis(10), Duration::from_millis(100), Duration::from_secs(1)];
@@ -75,7 +75,7 @@ impl Storage {
         let mut pauses = RETRY_PAUSES.into_iter();
         loop {
             let error = match self.store.put_opts(path, content.clone().into(), PutMode::Create.into()).await {
-                Ok(created) if !is_other_digest(created.e_tag.as_deref(), &content) => return Ok(content),
+                Ok(created) if !is_digest_mismatch(created.e_tag.as_deref(), &content) => return Ok(content),
                 // S3 also reports that the file exists if there is a concurrent write, which can still fail.
                 Ok(_) | Err(StoreError::AlreadyExists { .. }) => {
                     match self.read_expecting(path, |file| *file == content).await {
@@ -147,18 +147,18 @@ impl Storage {
 }
 
 /// Whether an ETag looks like an MD5 digest, as in S3, but does not match this content.
-fn is_other_digest(tag: Option<&str>, content: &[u8]) -> bool {
+fn is_digest_mismatch(tag: Option<&str>, content: &[u8]) -> bool {
     let digits = tag.map(|tag| tag.trim_matches('"')).filter(|digits| digits.len() == 32);
     let digest = digits.and_then(|digits| u128::from_str_radix(digits, 16).ok());
     digest.is_some_and(|digest| digest != u128::from_be_bytes(Md5::digest(content).into()))
 }
 
 /// Returns the path of an entry or a version in its directory.
-pub(crate) fn numbered(directory: &Path, number: u64) -> Path {
+pub(crate) fn numbered_path(directory: &Path, number: u64) -> Path {
     directory.clone().join(format!("{number:020}"))
 }
 
 /// Runs requests concurrently, and returns their results in order.
 pub(crate) async fn in_parallel<T>(work: Vec<impl Future<Output = Result<T, Error>>>) -> Result<Vec<T>, Error> {
-    stream::iter(work).buffered(REQUESTS_AT_ONCE).try_collect().await
+    stream::iter(work).buffered(CONCURRENT_REQUESTS_MAX).try_collect().await
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::cache::{Locked, check};
+use crate::cache::{LockedObject, check};
 use crate::error::Error;
 use crate::format::{Changes, Object};
 use crate::journal::Journal;
@@ -15,13 +15,13 @@ use crate::journal::Journal;
 #[derive(Debug)]
 #[must_use = "a transaction changes nothing until it is committed"]
 pub struct Transaction {
-    locked: BTreeMap<String, Locked>,
+    locked: BTreeMap<String, LockedObject>,
     changes: Changes,
     journal: Journal,
 }
 
 impl Transaction {
-    pub(crate) fn new(journal: Journal, locked: BTreeMap<String, Locked>) -> Self {
+    pub(crate) fn new(journal: Journal, locked: BTreeMap<String, LockedObject>) -> Self {
         Transaction { locked, changes: Changes::new(), journal }
     }
 

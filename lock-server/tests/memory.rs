@@ -10,13 +10,13 @@ use lock_server::machine::{Limits, Machine, Op, Reply};
 use rsm::StateMachine;
 
 /// Wraps the system allocator and counts the bytes in use.
-struct Counting;
+struct CountingAllocator;
 
 static IN_USE_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 // SAFETY: each call is passed on unchanged, and the counter is not in the allocated memory.
 #[expect(unsafe_code, reason = "GlobalAlloc is an unsafe trait; only this test uses it")]
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         IN_USE_BYTES.fetch_add(layout.size(), Ordering::Relaxed);
         // SAFETY: as above.
@@ -31,7 +31,7 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 const LOCKS: u64 = 100_000;
 const MAX_BYTES: usize = 200;
@@ -45,7 +45,7 @@ struct Client {
 }
 
 impl Client {
-    fn ask(&mut self, command: Command) -> Outcome {
+    fn execute(&mut self, command: Command) -> Outcome {
         self.op += 1;
         let number = RequestNumber(self.op);
         let request = Request { number, command };
@@ -64,7 +64,7 @@ impl Client {
             for name in (LOCKS..LOCKS + LOCKS / 50).map(name) {
                 let mut command = Command::Acquire { name: name.clone(), mode: Mode::Exclusive };
                 if !claims {
-                    self.ask(command);
+                    self.execute(command);
                     command = Command::Release { name, token: FencingToken(self.op), requeue: None };
                 }
                 self.op += 1;
@@ -83,7 +83,8 @@ impl Client {
 
     /// Returns the memory used by the first waiter for a held lock, in bytes.
     fn place_bytes(&mut self) -> usize {
-        let acquire = |client: &mut Client, at| client.ask(Command::Acquire { name: name(at), mode: Mode::Exclusive });
+        let acquire =
+            |client: &mut Client, at| client.execute(Command::Acquire { name: name(at), mode: Mode::Exclusive });
         for at in 0..LOCKS / 10 {
             acquire(self, at);
         }
@@ -115,7 +116,7 @@ fn a_held_lock_needs_at_most_200_bytes_and_a_free_one_none() {
     let mut tokens: Vec<FencingToken> = Vec::with_capacity(LOCKS as usize);
     let list_bytes = tokens.capacity() * size_of::<FencingToken>();
     for at in 0..LOCKS {
-        match client.ask(Command::Acquire { name: name(at), mode: Mode::Exclusive }) {
+        match client.execute(Command::Acquire { name: name(at), mode: Mode::Exclusive }) {
             Outcome::Granted { token, .. } => tokens.push(token),
             other => panic!("not granted: {other:?}"),
         }
@@ -125,7 +126,7 @@ fn a_held_lock_needs_at_most_200_bytes_and_a_free_one_none() {
     println!("measured: {per_lock} bytes for each of {LOCKS} held locks");
     assert!((40..=MAX_BYTES).contains(&per_lock), "{per_lock} bytes for each held lock");
     for (at, token) in (0..LOCKS).zip(tokens) {
-        let outcome = client.ask(Command::Release { name: name(at), token, requeue: None });
+        let outcome = client.execute(Command::Release { name: name(at), token, requeue: None });
         assert_eq!(outcome, Outcome::Released { requeued: None });
     }
     let left = IN_USE_BYTES.load(Ordering::Relaxed).saturating_sub(before);

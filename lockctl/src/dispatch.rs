@@ -22,7 +22,7 @@ use crate::options::usage;
 use crate::options::variables;
 use crate::output::failure::{Failure, exit};
 use crate::output::messages;
-use crate::output::{allows_colour, output_result, say_failure, say_unknown_outcome_as_json};
+use crate::output::{allows_colour, output_result, report_unknown_outcome_as_json, say_failure};
 use crate::process::on_main_thread;
 use crate::run::launch;
 use crate::run::watchdog;
@@ -32,7 +32,7 @@ use crate::{acquire, run};
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     let done = match Arguments::try_parse_from(&arguments) {
-        Ok(arguments) if arguments.common.json => run_command(arguments).or_else(say_unknown_outcome_as_json),
+        Ok(arguments) if arguments.common.json => run_command(arguments).or_else(report_unknown_outcome_as_json),
         Ok(arguments) => run_command(arguments),
         // After a second name, `-h` may belong to a command, as in `lockctl run job df -h`.
         Err(error) if is_help(error.kind()) && several_names::second_name(&arguments).is_some() => {
@@ -73,7 +73,7 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
     if matches!(&arguments.action, Action::Serve(options) if options.parent.is_some()) {
         common.config = Some("/dev/null".into());
     }
-    if arguments.action.asks_the_cluster() {
+    if arguments.action.connects_to_cluster() {
         variables::complete(&mut common).map_err(Failure::usage)?;
     }
     warn_of_expiry(&arguments.action, &common);
@@ -85,7 +85,7 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
             Ok(run::run(&options, &common))
         }
         // `acquire` re-runs `lockctl` as a background process, which holds the lock for the calling shell.
-        Action::Acquire(options) if holder::is_this_process() => holder::hold(&options, &common),
+        Action::Acquire(options) if holder::is_background_process() => holder::hold(&options, &common),
         Action::Acquire(options) => on_main_thread(acquire::acquire(&options, &common)),
         Action::Release { name, pid } => on_main_thread(acquire::release(&name, pid, &common)),
         Action::Holds { name } => on_main_thread(holds::check(&name, &common)),
@@ -121,7 +121,7 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
         Action::Bench(options) => on_main_thread(bench::run(&options, &common)),
         Action::Completions { shell } => completions::script(shell),
         Action::Complete { words } => completions::complete(&words),
-        Action::Man { dir } => man::pages(&dir),
+        Action::Man { dir } => man::write_pages(&dir),
         Action::Exec(exec) => Err(launch::become_command(&exec)),
         Action::Watchdog(watch) => watchdog::watch(&watch),
     }
@@ -131,10 +131,10 @@ fn dispatch(arguments: Arguments) -> Result<u8, Failure> {
 fn warn_of_expiry(action: &Action, common: &Common) {
     let holds = matches!(action, Action::Run(_) | Action::Acquire(_) | Action::Reserve(_) | Action::Serve(_));
     // `acquire`'s background process has the same settings as its parent, which has already warned.
-    if !holds || holder::is_this_process() {
+    if !holds || holder::is_background_process() {
         return;
     }
-    if let Some(warning) = common.tls.as_ref().and_then(expiry::own_warning) {
+    if let Some(warning) = common.tls.as_ref().and_then(expiry::client_expiry_warning) {
         drop(writeln!(stderr(), "lockctl: {warning}"));
     }
 }

@@ -66,7 +66,7 @@ pub(crate) fn is_unreadable(error: &io::Error) -> bool {
 }
 
 /// Reads a range. Returns false if it is unreadable.
-pub(crate) fn read_whole(medium: &impl Medium, offset: u64, into: &mut [u8]) -> io::Result<bool> {
+pub(crate) fn try_read_range(medium: &impl Medium, offset: u64, into: &mut [u8]) -> io::Result<bool> {
     match medium.read(offset, into) {
         Err(error) if is_unreadable(&error) => Ok(false),
         read => read.map(|()| true),
@@ -75,14 +75,14 @@ pub(crate) fn read_whole(medium: &impl Medium, offset: u64, into: &mut [u8]) -> 
 
 /// Reads page by page, and fills unreadable pages with zeros, which no checksum accepts.
 pub(crate) fn read_with_gaps(medium: &impl Medium, offset: u64, into: &mut [u8]) -> io::Result<()> {
-    if read_whole(medium, offset, into)? {
+    if try_read_range(medium, offset, into)? {
         return Ok(());
     }
     let first = ((PAGE - offset % PAGE) as usize).min(into.len());
     let (first, others) = into.split_at_mut(first);
     let mut next = offset;
     for page in std::iter::once(first).chain(others.chunks_mut(PAGE as usize)) {
-        if !read_whole(medium, next, page)? {
+        if !try_read_range(medium, next, page)? {
             page.fill(0);
         }
         next += page.len() as u64;

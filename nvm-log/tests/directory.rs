@@ -10,7 +10,7 @@ fn options(backend: Backend) -> Options {
     Options { backend, ring_bytes: 64 << 10, ..Options::default() }
 }
 
-fn file() -> Options {
+fn file_options() -> Options {
     options(Backend::File)
 }
 
@@ -25,10 +25,10 @@ fn frame(op: u64, body: &[u8]) -> Frame {
 #[test]
 fn a_new_store_opens_fresh_and_later_with_all_flushed_data() {
     let dir = tempfile::tempdir().expect("a directory");
-    let store = Store::format(&dir.path().join("deep/down"), &file(), identity()).expect("a new store");
+    let store = Store::format(&dir.path().join("deep/down"), &file_options(), identity()).expect("a new store");
     drop(store);
     let dir = dir.path().join("deep/down");
-    let (mut store, contents) = Store::open(&dir, &file()).expect("it opens");
+    let (mut store, contents) = Store::open(&dir, &file_options()).expect("it opens");
     assert_eq!((contents.outcome, contents.identity), (Outcome::Fresh, identity()));
     store.append(&frame(1, b"one")).expect("the medium is sound");
     store.append(&frame(2, b"two")).expect("the medium is sound");
@@ -40,7 +40,7 @@ fn a_new_store_opens_fresh_and_later_with_all_flushed_data() {
     // If only the process exits, mapped persistent memory keeps unflushed data too.
     let kept = if store.backend().starts_with("dax") { 3 } else { 2 };
     drop(store);
-    let (_store, contents) = Store::open(&dir, &file()).expect("it opens");
+    let (_store, contents) = Store::open(&dir, &file_options()).expect("it opens");
     assert_eq!(contents.outcome, Outcome::Clean);
     assert_eq!(contents.frames, [frame(1, b"one"), frame(2, b"two"), frame(3, b"never flushed")][..kept]);
     assert_eq!(contents.control.as_deref(), Some(&b"vote"[..]));
@@ -49,29 +49,29 @@ fn a_new_store_opens_fresh_and_later_with_all_flushed_data() {
 }
 
 #[test]
-fn opening_a_store_in_use_names_the_process() {
+fn opening_a_store_in_use_reports_which_process_holds_it() {
     let dir = tempfile::tempdir().expect("a directory");
-    let store = Store::format(dir.path(), &file(), identity()).expect("a new store");
-    let error = Store::open(dir.path(), &file()).expect_err("it is refused");
+    let store = Store::format(dir.path(), &file_options(), identity()).expect("a new store");
+    let error = Store::open(dir.path(), &file_options()).expect_err("it is refused");
     assert_matches!(error, Error::Locked { .. }, "{error}");
     assert!(error.to_string().ends_with("stop that process first"), "{error}");
     if let Error::Locked { pid: Some(pid), .. } = error {
         assert_eq!(pid, std::process::id());
     }
     drop(store);
-    Store::open(dir.path(), &file()).expect("it opens");
+    Store::open(dir.path(), &file_options()).expect("it opens");
 }
 
 #[test]
 fn formatting_a_directory_with_parts_of_a_store_is_refused() {
     let dir = tempfile::tempdir().expect("a directory");
-    drop(Store::format(dir.path(), &file(), identity()).expect("a new store"));
+    drop(Store::format(dir.path(), &file_options(), identity()).expect("a new store"));
     let before = fs::read(dir.path().join("store")).expect("it is there");
-    assert_matches!(Store::format(dir.path(), &file(), identity()), Err(Error::Exists { .. }));
+    assert_matches!(Store::format(dir.path(), &file_options(), identity()), Err(Error::Exists { .. }));
     assert_eq!(fs::read(dir.path().join("store")).expect("it is there"), before);
     fs::remove_file(dir.path().join("store")).expect("it is there");
     fs::write(dir.path().join("snapshot-b"), b"state").expect("it can be written");
-    assert_matches!(Store::format(dir.path(), &file(), identity()), Err(Error::Exists { .. }));
+    assert_matches!(Store::format(dir.path(), &file_options(), identity()), Err(Error::Exists { .. }));
 }
 
 #[test]
@@ -79,52 +79,52 @@ fn interrupted_formatting_leaves_no_store_and_can_be_repeated() {
     let dir = tempfile::tempdir().expect("a directory");
     fs::write(dir.path().join("store.new"), [0x55; 70_000]).expect("it can be written");
     fs::write(dir.path().join("snapshot-a"), b"").expect("it can be written");
-    assert_matches!(Store::open(dir.path(), &file()), Err(Error::NotFound { .. }));
-    drop(Store::format(dir.path(), &file(), identity()).expect("a new store"));
-    assert_eq!(Store::open(dir.path(), &file()).expect("it opens").1.outcome, Outcome::Fresh);
+    assert_matches!(Store::open(dir.path(), &file_options()), Err(Error::NotFound { .. }));
+    drop(Store::format(dir.path(), &file_options(), identity()).expect("a new store"));
+    assert_eq!(Store::open(dir.path(), &file_options()).expect("it opens").1.outcome, Outcome::Fresh);
 }
 
 #[test]
 fn a_directory_without_a_valid_store_is_refused_with_a_reason() {
     let dir = tempfile::tempdir().expect("a directory");
-    assert_matches!(Store::open(Path::new("/nowhere/at/all"), &file()), Err(Error::NotFound { .. }));
-    assert_matches!(Store::open(dir.path(), &file()), Err(Error::NotFound { .. }));
+    assert_matches!(Store::open(Path::new("/nowhere/at/all"), &file_options()), Err(Error::NotFound { .. }));
+    assert_matches!(Store::open(dir.path(), &file_options()), Err(Error::NotFound { .. }));
     fs::write(dir.path().join("store"), b"not a store").expect("it can be written");
-    assert_matches!(Store::open(dir.path(), &file()), Err(Error::Damaged { .. }));
+    assert_matches!(Store::open(dir.path(), &file_options()), Err(Error::Damaged { .. }));
     fs::write(dir.path().join("store"), vec![7; 1 << 20]).expect("it can be written");
-    assert_matches!(Store::open(dir.path(), &file()), Err(Error::Damaged { .. }));
-    let odd = Options { ring_bytes: 100_000, ..file() };
+    assert_matches!(Store::open(dir.path(), &file_options()), Err(Error::Damaged { .. }));
+    let odd = Options { ring_bytes: 100_000, ..file_options() };
     assert_matches!(Store::format(dir.path(), &odd, identity()), Err(Error::RingSize { bytes: 100_000 }));
 }
 
 #[test]
 fn a_store_of_another_format_version_is_refused() {
     let dir = tempfile::tempdir().expect("a directory");
-    drop(Store::format(dir.path(), &file(), identity()).expect("a new store"));
+    drop(Store::format(dir.path(), &file_options(), identity()).expect("a new store"));
     let path = dir.path().join("store");
     let mut bytes = fs::read(&path).expect("it is there");
     bytes[8] = 9;
     bytes[0x1008] = 9;
     fs::write(&path, bytes).expect("it can be written");
-    assert_matches!(Store::open(dir.path(), &file()), Err(Error::Version { found: 9, known: 3 }));
+    assert_matches!(Store::open(dir.path(), &file_options()), Err(Error::Version { found: 9, known: 3 }));
 }
 
 #[test]
 fn a_store_without_a_control_record_asks_for_a_new_incarnation() {
     let dir = tempfile::tempdir().expect("a directory");
-    drop(Store::format(dir.path(), &file(), identity()).expect("a new store"));
+    drop(Store::format(dir.path(), &file_options(), identity()).expect("a new store"));
     let path = dir.path().join("store");
     let mut bytes = fs::read(&path).expect("it is there");
     bytes[0x4000..0x1_8000].fill(0xff);
     fs::write(&path, bytes).expect("it can be written");
-    let error = Store::open(dir.path(), &file()).expect_err("it is refused");
+    let error = Store::open(dir.path(), &file_options()).expect_err("it is refused");
     assert!(error.to_string().contains("start the member with an empty"), "{error}");
 }
 
 #[test]
-fn a_lost_durable_control_record_is_damage_and_not_replaced_by_the_older_one() {
+fn a_lost_durable_control_record_is_reported_as_damage_without_using_the_older_one() {
     let dir = tempfile::tempdir().expect("a directory");
-    let mut store = Store::format(dir.path(), &file(), identity()).expect("a new store");
+    let mut store = Store::format(dir.path(), &file_options(), identity()).expect("a new store");
     store.set_control(b"promised 1").expect("the medium is sound");
     store.flush().expect("the medium is sound");
     store.set_control(b"promised 2").expect("the medium is sound");
@@ -138,7 +138,7 @@ fn a_lost_durable_control_record_is_damage_and_not_replaced_by_the_older_one() {
             bytes[at + 9] ^= 1;
         }
         fs::write(&path, &bytes).expect("it can be written");
-        match Store::open(dir.path(), &file()) {
+        match Store::open(dir.path(), &file_options()) {
             Ok((_, contents)) => assert_eq!(contents.control.as_deref(), Some(&b"promised 2"[..])),
             Err(error) => {
                 assert_matches!(error, Error::Damaged { .. }, "{error}");
@@ -155,7 +155,7 @@ fn the_shm_back_end_needs_tmpfs_and_is_volatile() {
     let shm = options(Backend::Shm);
     if let Err(error) = Store::format(on_disk.path(), &shm, identity()) {
         assert_matches!(error, Error::NotTmpfs { .. }, "{error}");
-        let unmapped = Options { may_map: false, ..file() };
+        let unmapped = Options { may_map: false, ..file_options() };
         let store = Store::format(on_disk.path(), &unmapped, identity()).expect("a new store");
         assert_eq!((store.backend().as_str(), store.is_mapped()), ("file, durable", false));
     }
@@ -167,13 +167,16 @@ fn the_shm_back_end_needs_tmpfs_and_is_volatile() {
     }
     // The written frames outlive the process even without a flush.
     drop(store);
-    assert_matches!(Store::open(dir.path(), &file()), Err(Error::OtherBackend { .. }));
+    assert_matches!(Store::open(dir.path(), &file_options()), Err(Error::OtherBackend { .. }));
     let (store, contents) = Store::open(dir.path(), &shm).expect("it opens");
     assert!(contents.volatile);
     assert_eq!((contents.last_op, contents.frames.len(), contents.outcome), (100, 100, Outcome::Clean));
     drop(store);
     let plain = tempfile::tempdir_in("/dev/shm").expect("a directory");
-    assert_eq!(Store::format(plain.path(), &file(), identity()).expect("a new store").backend(), "file, volatile");
+    assert_eq!(
+        Store::format(plain.path(), &file_options(), identity()).expect("a new store").backend(),
+        "file, volatile"
+    );
 }
 
 #[test]

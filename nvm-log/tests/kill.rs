@@ -28,14 +28,14 @@ fn main() {
             let acked = acked.parse().expect("a number of an op");
             println!("checked to op {}", check(&dir(at), backend_of(backend), acked));
         }
-        ["lose", at] => lose(&dir(at)),
+        ["lose", at] => truncate_and_write(&dir(at)),
         _ => {
             let on_disk = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory on disk");
             let in_memory = tempfile::tempdir_in("/dev/shm").expect("a directory on tmpfs");
-            kill_over_and_over(on_disk.path(), Backend::File);
-            kill_over_and_over(in_memory.path(), Backend::Shm);
+            kill_repeatedly(on_disk.path(), Backend::File);
+            kill_repeatedly(in_memory.path(), Backend::Shm);
             println!("test a_killed_writer_keeps_every_acknowledged_op ... ok");
-            a_shortened_mapped_store_ends_the_process_with_a_message();
+            truncating_a_mapped_stores_file_makes_the_process_exit_with_a_message();
         }
     }
 }
@@ -51,7 +51,7 @@ fn format(dir: &Path, backend: Backend) {
 }
 
 /// Truncates an open store's file and then writes to it.
-fn lose(dir: &Path) {
+fn truncate_and_write(dir: &Path) {
     let (mut store, _) = Store::open(dir, &options(Backend::Shm)).expect("the store opens");
     let file = std::fs::OpenOptions::new().write(true).open(dir.join("store")).expect("it is there");
     file.set_len(4096).expect("it can be cut");
@@ -60,7 +60,7 @@ fn lose(dir: &Path) {
     println!("still alive: {appended:?}");
 }
 
-fn a_shortened_mapped_store_ends_the_process_with_a_message() {
+fn truncating_a_mapped_stores_file_makes_the_process_exit_with_a_message() {
     let dir = tempfile::tempdir_in("/dev/shm").expect("a directory on tmpfs");
     format(dir.path(), Backend::Shm);
     let this = std::env::current_exe().expect("this program has a path");
@@ -69,7 +69,7 @@ fn a_shortened_mapped_store_ends_the_process_with_a_message() {
     assert_eq!(ended.status.code(), Some(74), "{ended:?}");
     let expected = format!("a data file in {} was truncated", dir.path().display());
     assert!(message.contains(&expected) && message.ends_with("then restart\n"), "{message}");
-    println!("test a_shortened_mapped_store_ends_the_process_with_a_message ... ok");
+    println!("test truncating_a_mapped_stores_file_makes_the_process_exit_with_a_message ... ok");
 }
 
 fn body(op: u64) -> Vec<u8> {
@@ -98,7 +98,7 @@ fn write(dir: &Path, backend: Backend) {
     }
 }
 
-fn kill_over_and_over(dir: &Path, backend: Backend) {
+fn kill_repeatedly(dir: &Path, backend: Backend) {
     format(dir, backend);
     let mut before = 0;
     for round in 0..ROUNDS {

@@ -55,7 +55,7 @@ impl<V: Decree> Durable<V> {
 
     /// Records a round, so that the node's next attempt uses a higher one. This does not have to be
     /// stored.
-    pub(crate) fn hear_of(&mut self, ballot: Ballot) {
+    pub(crate) fn observe_ballot(&mut self, ballot: Ballot) {
         self.highest_round = self.highest_round.max(ballot.round);
     }
 
@@ -67,7 +67,7 @@ impl<V: Decree> Durable<V> {
         if let Some(higher) = self.promised.filter(|&promised| promised > ballot) {
             return Err(higher);
         }
-        self.hear_of(ballot);
+        self.observe_ballot(ballot);
         self.promised = Some(ballot);
         Ok(self.vote.clone())
     }
@@ -80,7 +80,7 @@ impl<V: Decree> Durable<V> {
         if self.vote.as_ref().is_some_and(|vote| vote.ballot == ballot && vote.value != *value) {
             return VoteAnswer::TwoValues;
         }
-        self.hear_of(ballot);
+        self.observe_ballot(ballot);
         self.promised = Some(ballot);
         self.vote = Some(Vote { ballot, value: value.clone() });
         VoteAnswer::Voted

@@ -37,7 +37,7 @@ pub trait Decree: Clone + Eq + fmt::Debug {
 }
 
 /// Whether a node may vote for `value` as the decree after `last`.
-pub(crate) fn check_child<V: Decree>(last: &V, value: &V) -> Result<(), String> {
+pub(crate) fn check_successor<V: Decree>(last: &V, value: &V) -> Result<(), String> {
     if last.number().checked_add(1) != Some(value.number()) || value.number() == u64::MAX {
         return Err(format!("it is decree {}, but the last one is {}", value.number(), last.number()));
     }

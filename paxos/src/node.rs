@@ -18,7 +18,7 @@
 
 use crate::acceptor::{Durable, VoteAnswer};
 use crate::ballot::{Ballot, MAX_ROUND, NodeId, Sender};
-use crate::decree::{Decree, check_child};
+use crate::decree::{Decree, check_successor};
 use crate::message::{Effects, Message, Vote};
 use crate::proposer::{Attempt, Phase};
 use std::collections::BTreeSet;
@@ -100,7 +100,7 @@ impl<V: Decree> Node<V> {
         if !self.is_acceptor() {
             return Err(ProposeError::NotEligible);
         }
-        check_child(&self.durable.last, &value).map_err(ProposeError::InvalidValue)?;
+        check_successor(&self.durable.last, &value).map_err(ProposeError::InvalidValue)?;
 
         let round = if self.may_use_round_zero() { 0 } else { self.durable.highest_round.saturating_add(1) };
         if round > MAX_ROUND {
@@ -182,7 +182,7 @@ impl<V: Decree> Node<V> {
 
         let open = self.durable.open_instance();
         if instance < open {
-            return self.tell_last(from);
+            return self.send_last_decree(from);
         }
         if instance > open {
             // The sender knows a decree that this node has missed. `false` means that no state has to be stored first.
@@ -197,7 +197,7 @@ impl<V: Decree> Node<V> {
         }
 
         // This node's next attempt must use a higher round than this ballot.
-        self.durable.hear_of(ballot);
+        self.durable.observe_ballot(ballot);
         match message {
             Message::Prepare { .. } => self.on_prepare(from, ballot),
             Message::Promise { vote, .. } => self.on_promise(from, ballot, vote),
@@ -229,7 +229,7 @@ impl<V: Decree> Node<V> {
     fn on_decided_or_fetch(&mut self, from: Sender, message: Message<V>) -> Effects<V> {
         match message {
             Message::Decided { value } => self.learn(value),
-            Message::Fetch { above } if above < self.durable.last.number() => self.tell_last(from),
+            Message::Fetch { above } if above < self.durable.last.number() => self.send_last_decree(from),
             _ => Effects::none(),
         }
     }
@@ -247,7 +247,7 @@ impl<V: Decree> Node<V> {
     }
 
     fn on_accept(&mut self, from: Sender, ballot: Ballot, value: &V) -> Effects<V> {
-        if check_child(&self.durable.last, value).is_err() {
+        if check_successor(&self.durable.last, value).is_err() {
             return Effects::none();
         }
         let instance = self.durable.open_instance();
@@ -266,7 +266,7 @@ impl<V: Decree> Node<V> {
     fn on_promise(&mut self, from: Sender, ballot: Ballot, vote: Option<Vote<V>>) -> Effects<V> {
         let believable = vote
             .as_ref()
-            .is_none_or(|vote| vote.ballot < ballot && check_child(&self.durable.last, &vote.value).is_ok());
+            .is_none_or(|vote| vote.ballot < ballot && check_successor(&self.durable.last, &vote.value).is_ok());
         match &mut self.attempt {
             Some(attempt) if attempt.ballot == ballot && believable => attempt.count_promise(from.node, vote),
             _ => return Effects::none(),
@@ -287,7 +287,7 @@ impl<V: Decree> Node<V> {
             && promised.round <= MAX_ROUND
         {
             attempt.count_refusal(from.node, promised);
-            self.durable.hear_of(promised);
+            self.durable.observe_ballot(promised);
         }
         Effects::none()
     }
@@ -297,7 +297,7 @@ impl<V: Decree> Node<V> {
         let quorum = self.quorum();
         let Some(attempt) = &self.attempt else { return Effects::none() };
         let mut effects = Effects::none();
-        if let Some(value) = attempt.value_to_put_forward(quorum) {
+        if let Some(value) = attempt.value_to_propose(quorum) {
             self.put_forward(value);
             effects = self.retransmit();
         }
@@ -334,7 +334,7 @@ impl<V: Decree> Node<V> {
         effects
     }
 
-    fn tell_last(&self, to: Sender) -> Effects<V> {
+    fn send_last_decree(&self, to: Sender) -> Effects<V> {
         send(to, Message::Decided { value: self.durable.last.clone() }, self.decided_alone)
     }
 

@@ -71,7 +71,7 @@ impl<V: Decree> Attempt<V> {
     }
 
     /// The value for this ballot, once a quorum has promised.
-    pub(crate) fn value_to_put_forward(&self, quorum: usize) -> Option<V> {
+    pub(crate) fn value_to_propose(&self, quorum: usize) -> Option<V> {
         let Phase::Prepare { own, highest } = &self.phase else { return None };
         if self.granted.len() < quorum {
             return None;

@@ -10,7 +10,7 @@ use paxos::{Ballot, Decree, Durable, Effects, MAX_ROUND, Message, Node, NodeId, 
 use plan::{FORBIDDEN_TAG, Plan};
 
 /// The instance after the first decree.
-const OPEN: u64 = 2;
+const OPEN_INSTANCE: u64 = 2;
 
 fn listed(node: NodeId) -> Sender {
     Sender { node, incarnation: u128::from(node) * 100 }
@@ -29,23 +29,23 @@ fn first_decree() -> Plan {
 }
 
 fn prepare(ballot: Ballot) -> Message<Plan> {
-    Message::Prepare { instance: OPEN, parent: first_decree().hash(), ballot }
+    Message::Prepare { instance: OPEN_INSTANCE, parent: first_decree().hash(), ballot }
 }
 
 fn promise(ballot: Ballot, vote: Option<Vote<Plan>>) -> Message<Plan> {
-    Message::Promise { instance: OPEN, parent: first_decree().hash(), ballot, vote }
+    Message::Promise { instance: OPEN_INSTANCE, parent: first_decree().hash(), ballot, vote }
 }
 
 fn accept(ballot: Ballot, value: &Plan) -> Message<Plan> {
-    Message::Accept { instance: OPEN, parent: first_decree().hash(), ballot, value: value.clone() }
+    Message::Accept { instance: OPEN_INSTANCE, parent: first_decree().hash(), ballot, value: value.clone() }
 }
 
 fn accepted(ballot: Ballot, value: &Plan) -> Message<Plan> {
-    Message::Accepted { instance: OPEN, parent: first_decree().hash(), ballot, value_hash: value.hash() }
+    Message::Accepted { instance: OPEN_INSTANCE, parent: first_decree().hash(), ballot, value_hash: value.hash() }
 }
 
 fn refused(ballot: Ballot, promised: Ballot) -> Message<Plan> {
-    Message::Refused { instance: OPEN, parent: first_decree().hash(), ballot, promised }
+    Message::Refused { instance: OPEN_INSTANCE, parent: first_decree().hash(), ballot, promised }
 }
 
 fn stored_then_sent(to: NodeId, message: Message<Plan>) -> Effects<Plan> {
@@ -65,7 +65,7 @@ fn proposer_of(value: &Plan) -> (Node<Plan>, Ballot) {
 }
 
 /// The value in the Accept messages of these effects.
-fn put_forward(effects: &Effects<Plan>) -> Option<Plan> {
+fn proposed_value(effects: &Effects<Plan>) -> Option<Plan> {
     effects.send.iter().find_map(|(_, message)| match message {
         Message::Accept { value, .. } => Some(value.clone()),
         _ => None,
@@ -85,7 +85,7 @@ fn a_proposer_stores_its_own_promise_before_it_sends_a_prepare() {
 }
 
 #[test]
-fn a_proposer_takes_a_ballot_higher_than_all_it_has_seen() {
+fn a_proposer_picks_a_ballot_higher_than_any_it_has_seen() {
     let mut proposer = node(1, 3);
     let _ = proposer.on_message(listed(2), prepare(ballot(9, 2)));
     let _ = proposer.propose(first_decree().child(7)).expect("it may propose");
@@ -117,7 +117,7 @@ fn a_promise_contains_the_latest_vote() {
 }
 
 #[test]
-fn a_refusal_names_the_higher_promised_ballot() {
+fn a_refusal_carries_the_higher_promised_ballot() {
     let mut acceptor = node(1, 3);
     let _ = acceptor.on_message(listed(2), prepare(ballot(5, 2)));
     let effects = acceptor.on_message(listed(3), prepare(ballot(4, 3)));
@@ -210,11 +210,11 @@ fn a_proposer_asks_for_votes_only_when_a_quorum_has_promised() {
     let five = Plan::first(5);
     let _ = proposer.propose(five.child(7)).expect("it may propose");
     let own = *proposer.proposing().expect("it proposes");
-    let promise = Message::Promise { instance: OPEN, parent: five.hash(), ballot: own, vote: None };
+    let promise = Message::Promise { instance: OPEN_INSTANCE, parent: five.hash(), ballot: own, vote: None };
     assert!(proposer.on_message(listed(2), promise.clone()).is_none());
     assert!(proposer.on_message(listed(2), promise.clone()).is_none(), "each node counts once");
     let effects = proposer.on_message(listed(3), promise);
-    assert_eq!(put_forward(&effects), Some(five.child(7)));
+    assert_eq!(proposed_value(&effects), Some(five.child(7)));
     assert_eq!(effects.send.len(), 4, "all acceptors are asked");
 }
 
@@ -223,23 +223,27 @@ fn a_proposer_uses_its_own_value_if_the_quorum_has_no_vote() {
     let value = first_decree().child(7);
     let (mut proposer, own) = proposer_of(&value);
     let effects = proposer.on_message(listed(2), promise(own, None));
-    assert_eq!(put_forward(&effects), Some(value));
+    assert_eq!(proposed_value(&effects), Some(value));
 }
 
 #[test]
 fn a_proposer_uses_the_value_of_the_highest_vote_in_the_quorum() {
     let five = Plan::first(5);
     let mut proposer = node(1, 5);
-    let place = (OPEN, five.hash());
+    let place = (OPEN_INSTANCE, five.hash());
     let old = Message::Accept { instance: place.0, parent: place.1, ballot: ballot(1, 2), value: five.child(20) };
     let _ = proposer.on_message(listed(2), old);
     let _ = proposer.propose(five.child(7)).expect("it may propose");
     let own = *proposer.proposing().expect("it proposes");
-    let told =
-        |vote: Vote<Plan>| Message::Promise { instance: OPEN, parent: five.hash(), ballot: own, vote: Some(vote) };
+    let told = |vote: Vote<Plan>| Message::Promise {
+        instance: OPEN_INSTANCE,
+        parent: five.hash(),
+        ballot: own,
+        vote: Some(vote),
+    };
     let _ = proposer.on_message(listed(3), told(Vote { ballot: ballot(1, 3), value: five.child(30) }));
     let effects = proposer.on_message(listed(4), told(Vote { ballot: ballot(1, 2), value: five.child(20) }));
-    assert_eq!(put_forward(&effects), Some(five.child(30)));
+    assert_eq!(proposed_value(&effects), Some(five.child(30)));
 }
 
 #[test]
@@ -252,7 +256,7 @@ fn the_chosen_value_is_stored_before_it_is_sent() {
 }
 
 #[test]
-fn a_restarted_proposer_takes_a_higher_ballot() {
+fn a_restarted_proposer_picks_a_higher_ballot() {
     let (proposer, own) = proposer_of(&first_decree().child(7));
     let mut restarted = Node::new(1, 100, proposer.durable().clone());
     assert_eq!(restarted.proposing(), None);
@@ -274,13 +278,13 @@ fn a_proposer_that_promised_a_higher_ballot_does_not_vote_in_its_own() {
 // Round 0
 
 /// A node whose last decree gives round 0 to node 1.
-fn after_a_decree_with_an_owner(who: Sender) -> Node<Plan> {
+fn node_with_round_zero_owner(who: Sender) -> Node<Plan> {
     Node::new(who.node, who.incarnation, Node::first(first_decree().child(1)))
 }
 
 #[test]
 fn the_owner_of_round_zero_stores_its_value_and_decides_with_one_answer() {
-    let [mut owner, mut acceptor] = [1, 2].map(|id| after_a_decree_with_an_owner(listed(id)));
+    let [mut owner, mut acceptor] = [1, 2].map(|id| node_with_round_zero_owner(listed(id)));
     let value = owner.last().child(7);
     let asked = owner.propose(value.clone()).expect("it may propose");
     assert!(asked.persist);
@@ -290,20 +294,20 @@ fn the_owner_of_round_zero_stores_its_value_and_decides_with_one_answer() {
 }
 
 #[test]
-fn each_other_attempt_runs_both_phases() {
-    let [mut owner, mut outrun, mut other] = [1, 1, 2].map(|id| after_a_decree_with_an_owner(listed(id)));
+fn any_attempt_outside_round_zero_runs_both_phases() {
+    let [mut owner, mut outrun, mut other] = [1, 1, 2].map(|id| node_with_round_zero_owner(listed(id)));
     let value = owner.last().child(7);
     let rival = other.propose(value.clone()).expect("it may propose");
-    assert_eq!(put_forward(&rival), None, "another node");
+    assert_eq!(proposed_value(&rival), None, "another node");
 
     let _ = outrun.on_message(listed(2), rival.send[0].1.clone());
-    assert_eq!(put_forward(&outrun.propose(value.clone()).expect("it may propose")), None, "after a promise");
+    assert_eq!(proposed_value(&outrun.propose(value.clone()).expect("it may propose")), None, "after a promise");
 
     let _ = owner.propose(value.clone()).expect("it may propose");
     let mut restarted = Node::new(1, listed(1).incarnation, owner.durable().clone());
-    assert_eq!(put_forward(&restarted.propose(value.clone()).expect("it may propose")), None, "after a restart");
+    assert_eq!(proposed_value(&restarted.propose(value.clone()).expect("it may propose")), None, "after a restart");
 
-    let mut reborn = after_a_decree_with_an_owner(Sender { incarnation: 101, ..listed(1) });
+    let mut reborn = node_with_round_zero_owner(Sender { incarnation: 101, ..listed(1) });
     assert_eq!(reborn.propose(value), Err(ProposeError::NotEligible));
 }
 
@@ -421,7 +425,7 @@ fn a_fetch_is_answered_if_the_node_has_a_later_decree() {
 #[test]
 fn a_message_of_another_chain_is_ignored() {
     let mut acceptor = node(1, 3);
-    let message = Message::Prepare { instance: OPEN, parent: 1, ballot: ballot(5, 2) };
+    let message = Message::Prepare { instance: OPEN_INSTANCE, parent: 1, ballot: ballot(5, 2) };
     assert!(acceptor.on_message(listed(2), message).is_none());
     assert_eq!(acceptor.durable().promised, None);
 }
@@ -477,7 +481,7 @@ fn an_abandoned_attempt_may_still_be_decided() {
 }
 
 #[test]
-fn only_acceptors_without_an_answer_get_the_message_again() {
+fn a_message_is_resent_only_to_acceptors_that_have_not_answered() {
     let (mut proposer, own) = proposer_of(&first_decree().child(7));
     let _ = proposer.on_message(listed(2), refused(own, ballot(9, 2)));
     assert_eq!(proposer.refused_by(), Some(ballot(9, 2)));
@@ -507,7 +511,7 @@ fn a_round_above_the_limit_is_ignored() {
 }
 
 #[test]
-fn a_proposal_without_a_round_left_is_refused() {
+fn a_proposal_is_refused_when_rounds_are_exhausted() {
     let mut acceptor = node(1, 3);
     let _ = acceptor.on_message(listed(2), prepare(ballot(MAX_ROUND, 2)));
     let before = acceptor.durable().clone();

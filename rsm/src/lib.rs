@@ -157,7 +157,8 @@ pub mod storage {
 
     pub use crate::core::repair::{Damaged, Repair, Verdict};
     pub use crate::shell::{
-        Contents, RecordStore, RecordWriter, Refusal, WriterEvent, contents, identity_of, read_skipped, stored_state,
+        Contents, RecordStore, RecordWriter, Refusal, WriterEvent, contents, read_skipped, stored_state,
+        to_log_identity,
     };
 }
 

@@ -28,7 +28,7 @@ def start(deployment: Deployment, name: str) -> None:
         start_haproxy(deployment, name, config.replace("balance roundrobin", f"balance {name}", 1))
 
 
-def start_sized(deployment: Deployment, program: str, port: int, hosts: Sequence[int], slots: int) -> None:
+def start_with_capacity(deployment: Deployment, program: str, port: int, hosts: Sequence[int], slots: int) -> None:
     """Starts "haproxy" or "nginx" in front of these hosts, with room for `slots` client connections."""
     name = f"{program}-{port}"
     if program == "nginx":

@@ -27,7 +27,7 @@ def pytest_addoption(parser):
 
 
 def pytest_configure(config):
-    if workers.starts_tests(config):
+    if workers.will_run_tests(config):
         holders.build(config.option.libraries.resolve())
     workers.use_namespaces(config)
     if config.option.tx and config.option.numprocesses:
@@ -50,7 +50,7 @@ def pytest_terminal_summary(terminalreporter):
 
 @pytest.fixture(scope="session", autouse=True)
 def network():
-    workers.need_namespaces()
+    workers.require_namespaces()
     need_programs("ip", "ss", "haproxy")
     _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))

@@ -83,7 +83,7 @@ class Holders:
         answer = ask(self.go).split()
         return {"go": (int(answer[0]) if answer else GO_CLIENTS, GO_CLIENTS)} | losses
 
-    def without_free_descriptor(self) -> list[str]:
+    def libraries_out_of_files(self) -> list[str]:
         """The libraries whose application could not open a file now."""
         processes = {"go": [self.go]} | self.single
         return [library for library, own in processes.items() if any(is_out_of_files(it.pid) for it in own)]

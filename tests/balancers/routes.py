@@ -19,7 +19,7 @@ def let_clients_reach_members(deployment: Deployment) -> None:
 
 
 @contextlib.contextmanager
-def only_through(deployment: Deployment, member: int | None) -> Iterator[None]:
+def route_only_through(deployment: Deployment, member: int | None) -> Iterator[None]:
     """Makes the balancers choose this member, if there is one. It also interrupts connections to the others."""
     others = set(MEMBERS) - {member} if member else set()
     rules = [f"to 10.0.0.{other} ipproto tcp dport 7121 unreachable".split() for other in others]
@@ -40,7 +40,7 @@ class Firewall:
         self.deployment = deployment
         self.use_ports(OLD_PORTS)
 
-    def forget_connections(self) -> None:
+    def blackhole_connections(self) -> None:
         """Silently drops all packets of the open connections, in both directions."""
         self.use_ports(NEW_PORTS)
         old = "-".join(map(str, OLD_PORTS))

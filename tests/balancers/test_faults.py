@@ -148,7 +148,7 @@ def through_haproxy_without_a_ready_member(deployment: Deployment) -> str:
 
 
 # This test must run last on its cluster, because it leaves two members dead.
-def test_the_status_through_a_balancer_names_a_lost_majority(deployment: Deployment) -> None:
+def test_status_through_a_balancer_reports_a_lost_majority(deployment: Deployment) -> None:
     deployment.primary()
     for member in (1, 2):
         deployment.members[member].kill()

@@ -112,7 +112,9 @@ def programs() -> list[Path]:
     return [Path("lockctl"), *filter(Path.exists, drivers)]
 
 
-def test_clients_and_members_name_the_balancer(deployment: Deployment, programs: list[Path], subtests) -> None:
+def test_clients_and_members_report_the_misconfigured_balancer(
+    deployment: Deployment, programs: list[Path], subtests
+) -> None:
     for port, (name, (_, _, part)) in enumerate(MISTAKES.items(), FIRST_PORT):
         variables = deployment.variables(port) | ({"LOCK_CREDENTIALS": ""} if name.startswith("plain") else {})
         for program, client in [(it, start_client(deployment, it, variables)) for it in programs]:
@@ -123,7 +125,7 @@ def test_clients_and_members_name_the_balancer(deployment: Deployment, programs:
     assert_says(logs, "load balancer", "PROXY protocol", "terminate TLS")
 
 
-def test_one_identity_leaves_forwarded_connections_to_others(deployment: Deployment, backup: int) -> None:
+def test_one_identity_cannot_use_up_all_forwarded_connections(deployment: Deployment, backup: int) -> None:
     files, host = deployment.directory / "locks/me/tls", f"10.0.0.{backup}"
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.load_verify_locations(files / "ca.crt")
@@ -157,7 +159,7 @@ def expiring_credentials(deployment: Deployment, end: float) -> str:
     return deployment.run("bash", "-ec", script)
 
 
-def test_clients_name_their_expired_certificate(deployment: Deployment, programs: list[Path]) -> None:
+def test_clients_report_their_expired_certificate(deployment: Deployment, programs: list[Path]) -> None:
     end = time.time() + VALIDITY_S
     variables = VARIABLES | {"LOCK_CREDENTIALS": expiring_credentials(deployment, end)}
     clients = [start_client(deployment, program, variables) for program in programs]

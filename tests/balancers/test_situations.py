@@ -50,9 +50,9 @@ class Situation:
         else:
             self.ports = list(range(7201, 7201 + addresses))
         for port in self.ports:
-            balancers.start_sized(self.deployment, self.program, port, hosts, slots)
+            balancers.start_with_capacity(self.deployment, self.program, port, hosts, slots)
         self.holders = Holders(self.deployment, self.endpoints(), has_few_files)
-        with routes.only_through(self.deployment, jobs_through):
+        with routes.route_only_through(self.deployment, jobs_through):
             self.holders.start_jobs(jobs)
         self.holders.start_libraries()
         time.sleep(SETTLE_S)
@@ -119,7 +119,7 @@ def test_balancer_has_two_slots_per_client(deployment: Deployment, situation: Si
 def test_firewall_forgets_connections(deployment: Deployment, situation: Situation) -> None:
     firewall = routes.Firewall(deployment)
     situation.start()
-    firewall.forget_connections()
+    firewall.blackhole_connections()
     situation.check()
 
 
@@ -138,7 +138,7 @@ def test_replaced_backup_keeps_running(deployment: Deployment, situation: Situat
 @pytest.mark.parametrize("route", ["direct", *WITH_SPARES])
 def test_process_has_few_descriptors(deployment: Deployment, situation: Situation) -> None:
     situation.start(has_few_files=True)
-    if libraries := situation.holders.without_free_descriptor():
+    if libraries := situation.holders.libraries_out_of_files():
         situation.problems.append(f"no free descriptor in {','.join(libraries)}")
     situation.hang(deployment.primary())
     situation.check()

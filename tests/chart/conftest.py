@@ -21,7 +21,7 @@ def helm():
 @pytest.fixture(scope="session")
 def private_network(tmp_path_factory):
     """Lets members use the chart's ports and host names. Returns the file that serves as their /etc/hosts."""
-    workers.need_namespaces()
+    workers.require_namespaces()
     if not shutil.which("ip"):
         pytest.skip("no ip")
     hosts_file = tmp_path_factory.mktemp("etc") / "hosts"

@@ -29,7 +29,7 @@ class Members(TestCase):
     def token(self, env, client="me"):
         return int(self.lockctl(env, client, "run a -- printenv LOCK_TOKEN").stdout)
 
-    def test_a_cluster_of_the_earlier_manifest_continues_with_the_chart(self):
+    def test_a_cluster_from_the_earlier_manifest_keeps_running_under_the_chart(self):
         objects, notes = install(installed=released())
         env = self.team.follow(notes)
         self.team.start_missing(released())
@@ -38,7 +38,7 @@ class Members(TestCase):
         self.team.roll(objects)
         self.assertGreater(self.token(env), before)
 
-    def test_each_member_leads_to_the_primary_after_the_single_address_is_enabled(self):
+    def test_every_member_routes_to_the_primary_once_the_single_address_is_enabled(self):
         objects, notes = install(SMALL)
         env = self.team.follow(notes)
         self.team.create(objects, notes)
@@ -56,7 +56,7 @@ class Members(TestCase):
         self.team.wait_until(lambda: all(text in get(f"{url}/readyz")[1] for url in urls))
         self.assertEqual([get(f"{url}/healthz")[0] for url in urls], [200] * len(urls))
 
-    def test_one_lost_volume_is_replaced_and_the_loss_of_all_stops_the_service(self):
+    def test_one_lost_volume_is_replaced_but_losing_all_stops_the_service(self):
         objects, notes = install(SMALL)
         env = self.team.follow(notes)
         self.team.create(objects, notes)

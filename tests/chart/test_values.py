@@ -56,7 +56,7 @@ def selects(selector, workload):
 
 
 class Manifest(TestCase):
-    def test_the_manifest_is_the_output_with_the_default_values(self):
+    def test_the_manifest_matches_the_chart_rendered_with_default_values(self):
         manifest = parse((DIRECTORY / "plumeria.yaml").read_text())
         self.assertEqual(manifest, valid({}), "run contrib/kubernetes/update-manifest")
 
@@ -69,7 +69,7 @@ class Manifest(TestCase):
         for name in old:
             self.assertEqual(old[name]["spec"], new[name]["spec"])
 
-    def test_the_chart_has_the_version_of_the_programs(self):
+    def test_the_chart_version_matches_the_binaries(self):
         manifest = tomllib.loads((DIRECTORY / "../../Cargo.toml").read_text())
         version = manifest["workspace"]["package"]["version"]
         chart = yaml.safe_load((CHART / "Chart.yaml").read_text())
@@ -135,7 +135,7 @@ class Values(TestCase):
         # An earlier image would reject an unknown flag.
         self.assertEqual(container(forwarding)["command"], container(plain)["command"])
 
-    def test_all_pods_take_the_ca_from_a_secret_of_the_user(self):
+    def test_all_pods_read_the_ca_from_a_user_supplied_secret(self):
         objects = valid({"tls": {"certManager": CERT_MANAGER}, "web": {"enabled": True}})
         for name in ("StatefulSet/plumeria", "Deployment/plumeria-web"):
             sources = [it["secret"] for it in pod_spec(objects[name])["volumes"][0]["projected"]["sources"]]
@@ -189,7 +189,7 @@ class Values(TestCase):
         self.assertEqual((members["spec"]["replicas"], objects["CronJob/plumeria"]["spec"]["suspend"]), (1, True))
         self.assertEqual(pod_spec(members)["initContainers"][0]["command"][-1], f"--token-floor={2**51 + 1}")
 
-    def test_both_kinds_of_restore_pass_on_the_choice_of_tokens(self) -> None:
+    def test_both_restore_modes_pass_on_the_token_option(self) -> None:
         for choice, flags in (
             ({}, []),
             ({"smallTokens": True, "tokenFloor": 5000}, ["--small-tokens"]),
@@ -212,7 +212,7 @@ class Values(TestCase):
         data = render({"monitoring": {"dashboard": True}})["ConfigMap/plumeria-dashboard"]["data"]
         self.assertEqual(data, {"plumeria.json": (DIRECTORY / "../grafana/plumeria.json").read_text()})
 
-    def test_a_wrong_value_is_refused_with_its_name(self):
+    def test_an_invalid_value_is_rejected_by_name(self):
         def rule(**fields):
             return {"access": {"enabled": True, "rules": [{**RULE, **fields}]}}
 
@@ -280,14 +280,14 @@ class Upgrade(TestCase):
         values = {"members": 5, "clusterDomain": "cluster.local"}
         install(values, "other", installed=released() | render(values, "other"))
 
-    def test_the_values_of_0_1_3_are_enough_as_with_reuse_values(self):
+    def test_upgrade_with_reuse_values_from_0_1_3_renders(self):
         show = ["git", "-c", "safe.directory=*", "show", "fd0aa6e9:contrib/kubernetes/plumeria/values.yaml"]
         with scratch() as directory:
             copy = shutil.copytree(CHART, Path(directory) / "plumeria")
             (copy / "values.yaml").write_bytes(subprocess.check_output(show))
             self.assertEqual(render(chart=copy), render())
 
-    def test_another_number_of_members_needs_a_confirmation_of_this_very_change(self):
+    def test_changing_the_member_count_requires_confirming_that_exact_change(self):
         with self.assertRaisesRegex(Refused, "`lockctl members add 4 plumeria-member-4:7101`.*memberChange=3-to-4"):
             install({"members": 4}, installed=released())
         with self.assertRaisesRegex(Refused, "`lockctl members remove 3` and `lockctl members remove 2`, then"):
@@ -297,20 +297,20 @@ class Upgrade(TestCase):
         with self.assertRaisesRegex(Refused, "Set members=4 to keep its size"):
             install({"memberChange": "3-to-4"}, installed=objects)
 
-    def test_a_cluster_that_was_scaled_to_zero_keeps_its_number(self):
+    def test_a_cluster_scaled_to_zero_keeps_its_member_count(self):
         installed = released()
         installed["StatefulSet/plumeria"]["spec"]["replicas"] = 0
         with self.assertRaisesRegex(Refused, "the installed cluster has 3"):
             install({"members": 1}, installed=installed)
 
-    def test_a_new_installation_on_old_volumes_keeps_their_number(self):
+    def test_reinstalling_on_old_volumes_keeps_the_member_count(self):
         claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim"}
         claims = {id: {**claim, "metadata": {"name": f"data-plumeria-{id}"}} for id in range(1, 6)}
         with self.assertRaisesRegex(Refused, "the installed cluster has 5.*volume claims"):
             install(installed=claims)
         install({"members": 5}, installed=claims)
 
-    def test_a_survivor_needs_its_claim(self) -> None:
+    def test_a_survivor_needs_its_volume_claim(self) -> None:
         claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data-plumeria-1"}}
         install({"restore": {"survivor": 1, "lost": [2, 3]}}, installed={1: claim})
         with self.assertRaisesRegex(Refused, "data-plumeria-2 does not exist"):

@@ -28,7 +28,7 @@ def pytest_addoption(parser):
 
 def pytest_configure(config):
     Cluster.has_one_address = config.option.one_address
-    if workers.starts_tests(config):
+    if workers.will_run_tests(config):
         builds.build_drivers()
 
 

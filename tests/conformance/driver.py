@@ -81,7 +81,7 @@ class Driver:
         self.expect(key, "granted")
         return key
 
-    def can_take(self, verb: str, *words: object) -> bool:
+    def can_acquire(self, verb: str, *words: object) -> bool:
         """Acquires and then releases. Returns False if the name is in use."""
         key = self.send(verb, *words)
         if (answer := self.answer(key)) == ["timeout"]:

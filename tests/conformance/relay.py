@@ -22,7 +22,7 @@ WELCOME_BYTES = 41
 _ports = itertools.count(PORT + 1)
 
 
-def call_of(request: bytes) -> int | None:
+def call_number(request: bytes) -> int | None:
     """The call number in a request body, or None for a cancellation."""
 
     def skip_numbers(count: int, at: int) -> int:
@@ -81,10 +81,13 @@ class Relay:
                 ends = client, socket.create_connection(self._member)
                 for end in ends:
                     end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                for work in (partial(self._pass_calls, number), self._pass_answers):
+                for work in (
+                    partial(self._forward_calls, number),
+                    self._forward_answers,
+                ):
                     threading.Thread(target=work, args=ends, daemon=True).start()
 
-    def _pass_calls(
+    def _forward_calls(
         self, number: int, client: socket.socket, member: socket.socket
     ) -> None:
         with contextlib.suppress(OSError), client.makefile("rb") as got:
@@ -100,14 +103,14 @@ class Relay:
                     break
                 body = self.change_call(body)
                 send = partial(member.sendall, len(body).to_bytes(4, "big") + body)
-                if self.holds_back and call_of(body) == self.held_call:
+                if self.holds_back and call_number(body) == self.held_call:
                     self.holds_back(send)
                 elif number not in self.drops_calls_of:
                     send()
             member.shutdown(socket.SHUT_RDWR)
         self._open.discard(number)
 
-    def _pass_answers(self, client: socket.socket, member: socket.socket) -> None:
+    def _forward_answers(self, client: socket.socket, member: socket.socket) -> None:
         with contextlib.suppress(OSError), client, member, member.makefile("rb") as got:
             client.sendall(got.read(WELCOME_BYTES))
             while body := got.read(int.from_bytes(got.read(4), "big")):

@@ -180,7 +180,7 @@ def test_l32_a_waiter_follows_handovers_on_its_first_connections(stage: Stage) -
         assert not it.dialled()
 
 
-def test_l32_pauses_and_a_slow_link_cost_no_dial(stage: Stage) -> None:
+def test_l32_pauses_and_a_slow_link_cause_no_redial(stage: Stage) -> None:
     with scene(stage) as it:
         it.hold(it.direct(), cache="true")
         it.wait_for_spares()
@@ -196,7 +196,7 @@ def test_l32_pauses_and_a_slow_link_cost_no_dial(stage: Stage) -> None:
         assert it.network.connected_members() == set(it.members.addresses)
 
 
-def test_l32_a_primary_that_is_slow_to_commit_gets_no_dial(stage: Stage) -> None:
+def test_l32_a_primary_that_is_slow_to_commit_is_not_redialed(stage: Stage) -> None:
     relay = stage.relay()
     client = stage.client(endpoints=relay.address, lease_ms=LEASE_MS)
     client.acquire("first")
@@ -256,7 +256,7 @@ def test_l32_dropped_spare_connections_only_delay_a_failover(
         assert all(dialled.count(backup) <= 1 for backup in it.backups)
 
 
-def test_l32_a_hung_primary_gets_no_dial_while_the_others_are_slow(
+def test_l32_a_hung_primary_is_not_redialed_while_the_others_are_slow(
     stage: Stage,
 ) -> None:
     with scene(stage) as it:
@@ -308,7 +308,7 @@ def test_l32_the_first_dial_keeps_its_place_at_a_slow_member(stage: Stage) -> No
             client.expect(key, "granted")
 
 
-def test_l32_a_member_that_is_down_gets_no_stream_of_dials(stage: Stage) -> None:
+def test_l32_a_member_that_is_down_is_not_flooded_with_dials(stage: Stage) -> None:
     with scene(stage) as it:
         it.hold(it.direct(), lease_ms=15_000)
         it.wait_for_spares()
@@ -318,7 +318,7 @@ def test_l32_a_member_that_is_down_gets_no_stream_of_dials(stage: Stage) -> None
         assert len(it.dialled()) <= 1
 
 
-def test_l32_a_tunnel_to_one_member_gets_no_stream_of_dials(stage: Stage) -> None:
+def test_l32_a_tunnel_to_one_member_is_not_flooded_with_dials(stage: Stage) -> None:
     with scene(stage) as it:
         end = it.backups[0]
         it.hold(it.network.balancer(itertools.repeat(end)), lease_ms=15_000)

@@ -6,7 +6,7 @@ from cluster import environment, wait_until
 from stage import Stage
 
 
-def test_calls_one_variable_gives_the_address_and_tls(stage: Stage) -> None:
+def test_calls_one_variable_configures_the_address_and_tls(stage: Stage) -> None:
     directory, cluster = stage.directory / "locks", stage.new_cluster()
     setup = ["lock-server", "setup", str(directory), "--name=shop", "--client=me"]
     setup += [f"--cluster={cluster.list}", f"--address={cluster.address}"]

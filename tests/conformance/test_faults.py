@@ -46,7 +46,7 @@ def test_calls_lost_answers_open_one_session_and_make_one_grant(stage: Stage) ->
     assert tokens == {token}
 
 
-def test_calls_an_outcome_and_a_close_are_repeated_after_a_reset(stage: Stage) -> None:
+def test_calls_an_outcome_and_a_close_are_retried_after_a_reset(stage: Stage) -> None:
     relay = stage.relay()
     client = stage.client(endpoints=relay.address, cache="true")
     job = client.take("job", "job", YEAR_MS)
@@ -84,7 +84,9 @@ def test_calls_a_client_without_notices_learns_of_a_revoke(stage: Stage) -> None
     assert deaf.state()[1] == 0
 
 
-def test_calls_a_forced_hold_passes_on_after_its_user_has_stopped(stage: Stage) -> None:
+def test_calls_a_force_released_lock_is_granted_again_after_its_holder_stops(
+    stage: Stage,
+) -> None:
     calls = stage.directory / "hook"
     client, other = stage.client(hook=calls, lease_ms=HOUR_MS), stage.client()
     held = [client.send("all", -1, "a", "sibling"), client.send(*WAITS["permit"](-1))]
@@ -101,7 +103,7 @@ def test_calls_a_forced_hold_passes_on_after_its_user_has_stopped(stage: Stage) 
     assert calls.read_text() == "sibling\n"
 
 
-def test_calls_a_grant_that_was_forced_before_it_arrived_is_not_used(
+def test_calls_a_grant_force_released_before_it_arrives_is_not_used(
     stage: Stage,
 ) -> None:
     relay, holder = stage.relay(), stage.client()

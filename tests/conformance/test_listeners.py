@@ -18,14 +18,16 @@ def events(client: Driver) -> list[list[str]]:
 def uses(client: Driver, count: int) -> list[list[str]]:
     """Waits for this many events, not counting state changes."""
 
-    def all_uses() -> list[list[str]]:
+    def all_acquisitions() -> list[list[str]]:
         return [event for event in events(client) if event[0] != "state"]
 
-    wait_until(f"{count} uses are reported", lambda: len(all_uses()) >= count)
-    return all_uses()
+    wait_until(f"{count} uses are reported", lambda: len(all_acquisitions()) >= count)
+    return all_acquisitions()
 
 
-def test_c15_the_listener_gets_each_use_once_with_its_outcome(stage: Stage) -> None:
+def test_c15_the_listener_gets_each_acquisition_once_with_its_outcome(
+    stage: Stage,
+) -> None:
     client, other = stage.client(listener="record"), stage.client()
     other.acquire("busy")
     client.release(client.acquire("plain")[0])
@@ -49,7 +51,9 @@ def test_c15_the_listener_gets_each_use_once_with_its_outcome(stage: Stage) -> N
     assert sorted(found) == sorted(expected), found
 
 
-def test_c15_the_listener_gets_the_times_and_each_cached_use(stage: Stage) -> None:
+def test_c15_the_listener_gets_timings_and_each_cached_acquisition(
+    stage: Stage,
+) -> None:
     client, other = stage.client(listener="record", cache="true"), stage.client()
     first = other.acquire("a")[0]
     key = client.send("acquire", "a", "exclusive", -1)
@@ -87,7 +91,9 @@ def test_c15_the_listener_gets_an_outage_and_the_close(stage: Stage) -> None:
     ]
 
 
-def test_c15_a_listener_that_fails_and_hangs_harms_no_use(stage: Stage) -> None:
+def test_c15_a_listener_that_fails_and_hangs_does_not_affect_acquisitions(
+    stage: Stage,
+) -> None:
     client = stage.client(listener="faulty", lease_ms=SHORT_LEASE_MS, cache="true")
     key = client.acquire("kept")[0]
     client.use("a", 25_000)
@@ -100,7 +106,7 @@ def test_c15_a_listener_that_fails_and_hangs_harms_no_use(stage: Stage) -> None:
     client.expect(client.send("close"), "closed")
 
 
-def test_c15_a_long_wait_is_logged_once_with_the_place_of_its_holder(
+def test_c15_a_long_wait_is_logged_once_and_says_where_the_lock_is_held(
     stage: Stage,
 ) -> None:
     holder, candidate = stage.client(), stage.client()

@@ -74,7 +74,7 @@ def clients_without_session(stage: Stage, *settings: dict[str, int]) -> list[Dri
     return clients
 
 
-def test_c6_a_call_waits_for_a_primary_as_long_as_its_user_said(stage: Stage) -> None:
+def test_c6_a_call_waits_for_a_primary_as_long_as_configured(stage: Stage) -> None:
     grace = {"grace_ms": HOUR_MS}
     plain, graced, hasty = clients_without_session(
         stage, {}, grace, grace | {"connect_timeout_ms": 2000}
@@ -124,7 +124,9 @@ def test_c6_a_call_waits_for_a_primary_as_long_as_its_user_said(stage: Stage) ->
     wait_until("a success", lambda: stage.cluster.outcome("ending") == "succeeded")
 
 
-def test_c14_the_grace_begins_anew_and_its_end_is_signalled(stage: Stage) -> None:
+def test_c14_the_grace_period_restarts_and_its_expiry_is_signalled(
+    stage: Stage,
+) -> None:
     holder, grace_ms = Holder(stage), 5000
     client, witness = holder.client, holder.witness()
     longer = holder.lock("longer", grace_ms=grace_ms + 1000)
@@ -149,7 +151,9 @@ def test_c14_the_grace_begins_anew_and_its_end_is_signalled(stage: Stage) -> Non
     holder.check_stays_lost(manual)
 
 
-def test_c14_each_kind_of_use_survives_an_outage_with_its_token(stage: Stage) -> None:
+def test_c14_each_kind_of_acquisition_keeps_its_token_through_an_outage(
+    stage: Stage,
+) -> None:
     holder, rival = Holder(stage), stage.client()
     client, ticket = holder.client, park(rival)
     locks = {
@@ -193,7 +197,7 @@ def test_c14_each_kind_of_use_survives_an_outage_with_its_token(stage: Stage) ->
     wait_until("a success", lambda: stage.cluster.outcome("job") == "succeeded")
 
 
-def test_c14_work_that_ends_in_an_outage_succeeds_unless_it_saw_it(
+def test_c14_work_that_ends_in_an_outage_succeeds_unless_it_saw_its_guard_invalid(
     stage: Stage,
 ) -> None:
     holder = Holder(stage)
@@ -307,7 +311,9 @@ def test_c14_a_maximum_hold_and_a_close_end_a_suspension(stage: Stage) -> None:
     holder.wait_for_signal(manual)
 
 
-def test_c14_shared_users_with_and_without_a_grace_have_own_fates(stage: Stage) -> None:
+def test_c14_shared_holders_with_and_without_a_grace_period_are_lost_independently(
+    stage: Stage,
+) -> None:
     holder = Holder(stage, cache="true")
     client = holder.client
     kept, lost = holder.lock("a", "shared"), holder.lock("a", "shared", grace_ms=0)
@@ -326,7 +332,9 @@ def test_c14_shared_users_with_and_without_a_grace_have_own_fates(stage: Stage) 
     wait_until("the lock is not cached", lambda: not stage.cluster.holders("a"))
 
 
-def test_c14_a_grace_below_a_second_or_above_a_day_is_an_error(stage: Stage) -> None:
+def test_c14_a_grace_period_below_a_second_or_above_a_day_is_an_error(
+    stage: Stage,
+) -> None:
     client = stage.client(grace_ms=24 * HOUR_MS)
     ticket = park(client)
     client.expect(client.send("grace", 24 * HOUR_MS + 1), "set")

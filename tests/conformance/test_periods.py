@@ -36,7 +36,7 @@ def test_calls_a_job_that_is_called_early_runs_in_the_new_period(stage: Stage) -
     assert now_ms() >= boundary_ms, "the job started before its period"
 
 
-def test_calls_an_early_and_a_punctual_call_make_one_run(stage: Stage) -> None:
+def test_calls_an_early_and_an_on_time_call_run_the_job_once(stage: Stage) -> None:
     early, punctual = connected(stage), connected(stage)
     boundary_ms = sleep_until_before_boundary(400)
     first = early.send("once", "job", PERIOD_MS)
@@ -45,7 +45,9 @@ def test_calls_an_early_and_a_punctual_call_make_one_run(stage: Stage) -> None:
     assert sorted(answers) == [["skipped"], ["started", str(boundary_ms)]]
 
 
-def test_calls_only_the_last_tenth_of_a_short_period_waits(stage: Stage) -> None:
+def test_calls_a_job_waits_only_in_the_last_tenth_of_a_short_period(
+    stage: Stage,
+) -> None:
     client, numbers = connected(stage), itertools.count()
 
     # A busy machine can delay a call into the last tenth, so this may take several

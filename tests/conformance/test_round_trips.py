@@ -29,14 +29,16 @@ def test_l35_a_finished_job_is_skipped_after_one_call_and_without_its_lock(
     assert relay.answers[BEGIN_RUN] == 1
 
 
-def test_l35_a_running_job_is_skipped_after_one_look(stage: Stage) -> None:
+def test_l35_a_running_job_is_skipped_after_one_check(stage: Stage) -> None:
     stage.client().take("job", "report", YEAR_MS)
     client, relay = behind_relay(stage)
     assert client.ask("once", "report", YEAR_MS) == ["skipped"]
     assert relay.answers[BEGIN_RUN] == 1
 
 
-def test_l35_a_job_that_is_due_waits_for_a_holder_that_is_no_run(stage: Stage) -> None:
+def test_l35_a_due_job_waits_for_a_holder_that_is_not_running_the_job(
+    stage: Stage,
+) -> None:
     client = stage.client()
     for name, holder in [("remote", stage.client()), ("local", client)]:
         held, _ = holder.acquire(name)
@@ -46,7 +48,7 @@ def test_l35_a_job_that_is_due_waits_for_a_holder_that_is_no_run(stage: Stage) -
         client.expect(job, "started")
 
 
-def test_l35_a_holder_that_stays_pauses_a_job_and_later_calls_do_not_wait(
+def test_l35_a_job_is_skipped_behind_a_long_lived_holder_and_later_calls_do_not_wait(
     stage: Stage,
 ) -> None:
     stage.client().acquire("report")
@@ -84,7 +86,7 @@ def test_l13_an_acquire_follows_its_release_at_once_and_may_overtake_it(
         for index in order:
             held_back[index]()
         assert int(client.expect(again, "granted")[0]) > token
-        assert not stage.client().can_take("acquire", "loop", "exclusive", 0)
+        assert not stage.client().can_acquire("acquire", "loop", "exclusive", 0)
         client.release(again)
 
 

@@ -59,7 +59,7 @@ def test_c1_a_lock_that_is_used_ten_times_is_not_cached(stage: Stage) -> None:
     wait_until("the lock is free", lambda: not stage.cluster.holders("a"))
 
 
-def test_c1_a_hot_lock_is_cached_and_given_back_after_a_rest(stage: Stage) -> None:
+def test_c1_a_hot_lock_is_cached_and_released_when_idle(stage: Stage) -> None:
     heat(stage, "a")
     wait_until("the lock is free", lambda: not stage.cluster.holders("a"))
 
@@ -83,7 +83,7 @@ def test_c1_a_hook_turns_caching_on_and_runs_before_the_next_grant(
     assert calls.read_text() == "a\n"
 
 
-def test_c1_without_caching_each_use_makes_a_request(stage: Stage) -> None:
+def test_c1_without_caching_each_acquisition_makes_a_request(stage: Stage) -> None:
     client, before = stage.client(cache="false"), stage.cluster.ops()
     client.use("a", 200)
     assert stage.cluster.ops() - before >= 200
@@ -92,7 +92,7 @@ def test_c1_without_caching_each_use_makes_a_request(stage: Stage) -> None:
     wait_until("the lock is free", lambda: not stage.cluster.holders("a"))
 
 
-def test_c2_a_process_that_dies_after_its_block_leaves_no_lock(stage: Stage) -> None:
+def test_c2_a_process_that_dies_after_its_section_leaves_no_lock(stage: Stage) -> None:
     for number in range(12):
         # Only a release can free the lock before the deadline.
         client = stage.client(lease_ms=600_000)
@@ -102,7 +102,7 @@ def test_c2_a_process_that_dies_after_its_block_leaves_no_lock(stage: Stage) -> 
     wait_until("all locks are free", lambda: not any(s["held"] for s in sessions()))
 
 
-def test_c3_each_use_that_reads_its_token_has_a_new_one(stage: Stage) -> None:
+def test_c3_each_acquisition_that_reads_its_token_gets_a_new_one(stage: Stage) -> None:
     tokens = heat(stage, "a").use("a", 50, "token")
     assert len(tokens) == 50 and tokens == sorted(set(tokens))
 
@@ -116,7 +116,7 @@ def test_c3_a_local_waiter_does_not_inherit_a_token_that_was_read(stage: Stage) 
     assert int(client.expect(second, "granted")[0]) > token
 
 
-def test_c3_a_late_read_gives_no_token_of_another_use(stage: Stage) -> None:
+def test_c3_a_late_read_never_returns_another_acquisitions_token(stage: Stage) -> None:
     client = heat(stage, "a")
     word, *tokens = client.ask("late", "a", 25)
     if word == "unsupported":
@@ -127,18 +127,20 @@ def test_c3_a_late_read_gives_no_token_of_another_use(stage: Stage) -> None:
         wait_until("a warning", lambda: client.has_logged("token 0"))
 
 
-def test_c3_a_late_read_gives_a_token_that_no_other_use_had(stage: Stage) -> None:
+def test_c3_a_late_read_returns_a_token_that_no_other_acquisition_had(
+    stage: Stage,
+) -> None:
     word, *tokens = stage.client().ask("late", "a", 2)
     if word != "unsupported":
         older, last, later = map(int, tokens)
         assert 0 < older < last < later
 
 
-def test_c3_with_explicit_caching_uses_share_the_token(stage: Stage) -> None:
+def test_c3_with_explicit_caching_acquisitions_share_the_token(stage: Stage) -> None:
     assert len(set(stage.client(cache="true").use("a", 5, "token"))) == 1
 
 
-def test_c4_a_client_believes_no_other_cluster_at_a_retired_address(
+def test_c4_a_client_does_not_trust_another_cluster_at_a_retired_address(
     stage: Stage,
 ) -> None:
     other = stage.new_cluster()
@@ -154,7 +156,9 @@ def test_c4_a_client_believes_no_other_cluster_at_a_retired_address(
     assert not other.sessions()
 
 
-def test_c4_half_of_the_endpoints_do_not_move_a_client(stage: Stage) -> None:
+def test_c4_half_of_the_endpoints_are_not_enough_to_switch_clusters(
+    stage: Stage,
+) -> None:
     other = stage.new_cluster()
     endpoints = f"{other.address},{stage.cluster.address}"
     client = stage.client(endpoints=endpoints, lease_ms=SHORT_LEASE_MS)
@@ -193,7 +197,7 @@ def test_c4_a_client_refuses_a_cluster_with_smaller_tokens(stage: Stage) -> None
     wait_until("the next call fails, too", is_refused)
 
 
-def test_c5_a_close_waits_for_a_running_block(stage: Stage) -> None:
+def test_c5_close_waits_for_a_running_section(stage: Stage) -> None:
     calls = stage.directory / "hook"
     calls.touch()
     client, other = stage.client(hook=calls), stage.client()
@@ -210,7 +214,7 @@ def test_c5_a_close_waits_for_a_running_block(stage: Stage) -> None:
     client.expect(close, "closed")
 
 
-def test_c5_a_close_leaves_a_stuck_block_as_a_crash_would(stage: Stage) -> None:
+def test_c5_close_abandons_a_stuck_section_as_a_crash_would(stage: Stage) -> None:
     calls = stage.directory / "hook"
     calls.touch()
     client = stage.client(hook=calls, lease_ms=SHORT_LEASE_MS, lock_delay_ms=60_000)
@@ -222,7 +226,7 @@ def test_c5_a_close_leaves_a_stuck_block_as_a_crash_would(stage: Stage) -> None:
     assert kinds(answer) == {"in-use"}
 
 
-def test_c6_a_name_in_use_is_not_unavailable(stage: Stage) -> None:
+def test_c6_a_lock_in_use_is_not_reported_as_unavailable(stage: Stage) -> None:
     occupy(stage.client())
     client = stage.client()
     client.use("other", 1)
@@ -307,7 +311,9 @@ def test_c6_a_try_behind_a_queued_waiter_outlasts_a_restart(stage: Stage) -> Non
     check_no_try_gives_up_early(client, tries)
 
 
-def test_c6_a_wait_that_ends_during_an_outage_is_both(stage: Stage) -> None:
+def test_c6_a_timeout_during_an_outage_is_both_timeout_and_unavailable(
+    stage: Stage,
+) -> None:
     occupy(stage.client())
     client = stage.client()
     client.acquire("own")
@@ -332,12 +338,14 @@ def test_c7_waits_that_timed_out_leave_the_queues(stage: Stage) -> None:
     assert not cluster.holders("b")
 
 
-def test_c7_readers_go_on_after_a_writer_has_given_up(stage: Stage) -> None:
+def test_c7_readers_proceed_after_a_writer_gives_up(stage: Stage) -> None:
     client, writer = stage.client(lease_ms=15_000), stage.client()
     first = client.send("acquire", "a", "shared", -1)
     [token] = client.expect(first, "granted")
     writer.send(*WAITS["lock"](-1))
-    wait_until("the revoke", lambda: not client.can_take("acquire", "a", "shared", 0))
+    wait_until(
+        "the revoke", lambda: not client.can_acquire("acquire", "a", "shared", 0)
+    )
     # This wait spans a renewal, which must not clear a revoke that is still pending.
     assert kinds(client.ask("acquire", "a", "shared", 4500)) == {"in-use"}
     writer.ask("close")
@@ -345,7 +353,9 @@ def test_c7_readers_go_on_after_a_writer_has_given_up(stage: Stage) -> None:
     assert client.is_valid(first)
 
 
-def test_c8_another_thread_waits_for_a_hold_and_can_end_it(stage: Stage) -> None:
+def test_c8_another_thread_waits_for_a_held_lock_and_can_release_it(
+    stage: Stage,
+) -> None:
     client = stage.client()
     held, _ = client.acquire("a")
     for _ in range(5):
@@ -414,7 +424,7 @@ def test_c10_a_setting_out_of_range_is_an_error(stage: Stage) -> None:
         client.expect(0, "invalid")
 
 
-def test_calls_the_variable_gives_the_endpoints(stage: Stage) -> None:
+def test_calls_endpoints_are_read_from_the_environment(stage: Stage) -> None:
     variables = {"LOCK_ENDPOINTS": stage.cluster.address}
     stage.client(endpoints="-", variables=variables).acquire("a")
     assert stage.cluster.holders("a")
@@ -440,7 +450,9 @@ def test_calls_a_try_of_several_locks_takes_all_or_none(stage: Stage) -> None:
     assert len(client.expect(client.send("all", 0, "a", "c"), "granted")) == 2
 
 
-def test_calls_a_maximum_hold_ends_the_use_before_the_next_grant(stage: Stage) -> None:
+def test_calls_the_maximum_hold_time_ends_the_acquisition_before_the_next_grant(
+    stage: Stage,
+) -> None:
     client = stage.client(lease_ms=20_000)
     held = client.send("hold", "a", 500)
     client.expect(held, "granted")

@@ -65,7 +65,9 @@ def check_passes_once(stage: Stage, client: Driver) -> None:
     assert not shows("".join(client.logged() + worker.logged()), ticket)
 
 
-def test_c13_a_parked_lock_stays_taken_until_its_only_claim(stage: Stage) -> None:
+def test_c13_a_parked_lock_stays_held_until_claimed_and_is_claimed_only_once(
+    stage: Stage,
+) -> None:
     check_passes_once(stage, stage.client())
 
 
@@ -90,7 +92,7 @@ def test_c13_the_suite_catches_a_claim_that_only_acquires(stage: Stage) -> None:
     check_catches(stage, CLAIM, "expected spent, got granted")
 
 
-def test_c13_each_library_claims_a_ticket_of_this_one(stage: Stage) -> None:
+def test_c13_every_library_can_claim_a_ticket_from_this_library(stage: Stage) -> None:
     sender = stage.client()
     for driver in stage.all_drivers():
         key, token = sender.acquire("größe/🔒")
@@ -101,7 +103,7 @@ def test_c13_each_library_claims_a_ticket_of_this_one(stage: Stage) -> None:
         print(f"   {driver} has claimed a ticket", flush=True)
 
 
-def test_c13_a_claim_passes_the_waiters_of_all_clients(stage: Stage) -> None:
+def test_c13_a_claim_overtakes_the_waiters_of_all_clients(stage: Stage) -> None:
     sender, worker = stage.client(cache="true"), stage.client()
     key, _ = sender.acquire("a")
     waiters = [(each, each.send("use", "a", 1, "token")) for each in (sender, worker)]
@@ -115,7 +117,7 @@ def test_c13_a_claim_passes_the_waiters_of_all_clients(stage: Stage) -> None:
         assert int(client.expect(waiter, "used")[0]) > token
 
 
-def test_c13_a_claim_passes_a_set_that_its_client_waits_for(stage: Stage) -> None:
+def test_c13_a_claim_overtakes_its_own_clients_waiting_lock_set(stage: Stage) -> None:
     client = stage.client()
     ticket = park(client)
     waiter = client.send("all", -1, "a", "b")
@@ -147,7 +149,9 @@ def test_c13_an_old_ticket_does_not_claim_a_later_transfer(stage: Stage) -> None
     assert claim(client, second)[1] > token
 
 
-def test_c13_a_ticket_ends_by_its_deadline_or_by_force(stage: Stage) -> None:
+def test_c13_a_ticket_is_invalidated_by_its_deadline_or_a_forced_release(
+    stage: Stage,
+) -> None:
     client = stage.client()
     key, _ = client.acquire("a")
     began = time.monotonic()
@@ -160,7 +164,9 @@ def test_c13_a_ticket_ends_by_its_deadline_or_by_force(stage: Stage) -> None:
     assert not stage.cluster.holders("a")
 
 
-def test_c13_a_ticket_outlives_its_block_its_sender_and_a_restart(stage: Stage) -> None:
+def test_c13_a_ticket_outlives_its_section_its_sender_and_a_restart(
+    stage: Stage,
+) -> None:
     sender = stage.client()
     key = sender.send("enter", "a", "exclusive", -1)
     sender.expect(key, "granted")
@@ -183,7 +189,7 @@ def test_c13_the_hook_of_a_cached_lock_runs_before_its_transfer(stage: Stage) ->
     claim(client, ticket)
 
 
-def test_c13_a_wrong_transfer_is_refused_and_keeps_the_guard(stage: Stage) -> None:
+def test_c13_an_invalid_transfer_is_rejected_and_keeps_the_guard(stage: Stage) -> None:
     client = stage.client()
     for key, within_ms, cause in [
         (client.send("acquire", "a", "shared", -1), HOUR_MS, "exclusive"),
@@ -227,7 +233,7 @@ def test_c13_the_error_for_a_wrong_ticket_names_the_cause(stage: Stage) -> None:
     claim(client, f" \t{ticket}\r\n")
 
 
-def losing_client(stage: Stage) -> Driver:
+def client_that_loses_a_reply(stage: Stage) -> Driver:
     """This client's connection is cut just before the reply to its first transfer or
     claim.
     """
@@ -237,7 +243,9 @@ def losing_client(stage: Stage) -> Driver:
 
 
 def test_c13_a_request_whose_answer_is_lost_is_executed_once(stage: Stage) -> None:
-    _, token = claim(losing_client(stage), park(losing_client(stage)))
+    _, token = claim(
+        client_that_loses_a_reply(stage), park(client_that_loses_a_reply(stage))
+    )
     assert [holder["token"] for holder in stage.cluster.holders("a")] == [token]
 
 
@@ -266,7 +274,7 @@ def with_ticket(client: Driver, ticket: str, timeout_ms: int = -1) -> list[str]:
     return claimed
 
 
-def test_c13_an_acquire_claims_a_good_ticket_and_waits_with_a_spent_one(
+def test_c13_an_acquire_claims_a_valid_ticket_and_waits_with_a_spent_one(
     stage: Stage,
 ) -> None:
     sender, worker, rival = stage.client(), stage.client(), stage.client()

@@ -33,7 +33,7 @@ def test_c6_a_try_of_a_lock_in_use_joins_no_queue(
     # On a busy machine, a reply can take longer than the try-acquire waits for it.
     for _ in range(5 * TRIES):
         submissions = relay.answers[SUBMIT]
-        assert not client.can_take(*FORMS[form])
+        assert not client.can_acquire(*FORMS[form])
         if relay.answers[SUBMIT] == submissions:
             return
         # Cancelling this try-acquire's request must not delay the next query.
@@ -50,12 +50,12 @@ def test_c6_only_a_real_wait_looks_up_the_holder_and_needs_no_answer(
     lookups: list[object] = []
     relay.held_call = READ_LOCKS
     relay.holds_back = lookups.append
-    assert not client.can_take("enter", "a", "exclusive", 0)
+    assert not client.can_acquire("enter", "a", "exclusive", 0)
     client.ask("enter", "a", "exclusive", 20)
     assert not lookups
     # On a busy machine, the lookup can time out before it is sent.
     for _ in range(5):
-        assert not client.can_take("enter", "a", "exclusive", 1000)
+        assert not client.can_acquire("enter", "a", "exclusive", 1000)
         if lookups:
             break
     # The Go driver waits with a context's deadline, which is never extended.
@@ -67,17 +67,17 @@ def test_c6_a_try_after_a_release_succeeds(stage: Stage) -> None:
     failed = 0
     for turn in range(TRIES):
         # Each call releases the lock, and does not wait for the cluster.
-        failed += not clients[turn % 2].can_take("acquire", "a", "exclusive", 0)
+        failed += not clients[turn % 2].can_acquire("acquire", "a", "exclusive", 0)
     # A busy machine can take longer than a try-acquire waits for a cached lock.
     assert failed <= TRIES // 10
 
 
-def test_c6_a_try_beside_readers_gets_a_shared_lock(stage: Stage) -> None:
+def test_c6_a_shared_try_succeeds_alongside_readers(stage: Stage) -> None:
     stage.client().take("acquire", "a", "shared", -1)
-    assert stage.client().can_take("acquire", "a", "shared", 0)
+    assert stage.client().can_acquire("acquire", "a", "shared", 0)
 
 
-def test_c6_a_try_ends_although_the_holder_is_silent(stage: Stage) -> None:
+def test_c6_a_try_returns_even_if_the_holder_is_silent(stage: Stage) -> None:
     holder = stage.client()
     holder.acquire("a")
     holder.process.send_signal(signal.SIGSTOP)
@@ -117,7 +117,7 @@ def test_c6_only_one_of_a_clients_simultaneous_tries_wins(
 ) -> None:
     client, keys = start_together(stage, *SIMULTANEOUS[form] * 5)
     assert answers_if_winners_finish(client, keys) == ["granted"] + ["timeout"] * 9
-    assert client.can_take(*SIMULTANEOUS[form][0])
+    assert client.can_acquire(*SIMULTANEOUS[form][0])
 
 
 def test_c6_simultaneous_shared_tries_all_win(stage: Stage) -> None:

@@ -52,7 +52,7 @@ def a_job_fails_or_its_command_is_missing(setting: Setting) -> None:
         fires(setting, "JobFailed", name=name)
 
 
-def a_monthly_job_changes_to_each_minute(setting: Setting) -> None:
+def a_monthly_job_changes_to_every_minute(setting: Setting) -> None:
     setting.lockctl(AS_TEAM, "run --time-zone UTC --schedule @monthly team/report -- true")
     line = f"{EACH_MINUTE} team/report -- echo worked"
     until("the new schedule applies", lambda: setting.lockctl(AS_TEAM, line, None).startswith("worked"))
@@ -151,7 +151,7 @@ def the_clock_of_the_primary_is_ten_minutes_behind(setting: Setting) -> None:
     setting.set_clock(wrong, 0)
 
 
-def the_timer_for_backups_has_stopped(setting: Setting) -> None:
+def the_backup_timer_has_stopped(setting: Setting) -> None:
     yesterday = time.time() - 24 * 3600
     os.utime(setting.directory / "saved.backup", (yesterday, yesterday))
     fires(setting, "BackupOld", instance=setting.instances[1])
@@ -168,7 +168,7 @@ def a_script_deletes_a_data_directory(setting: Setting) -> None:
     setting.lockctl(AS_OPERATOR, "members wait")
 
 
-def all_alerts_end_after_their_remedies(setting: Setting) -> None:
+def all_alerts_resolve_after_their_remedies(setting: Setting) -> None:
     until("no alert is left", lambda: not setting.query(ALERTS % ""))
     assert "warnings" not in json.loads(setting.lockctl(AS_OPERATOR, "status --json"))
 
@@ -209,20 +209,20 @@ def test_each_mistake_is_refused_harmless_or_fires_an_alert(tmp_path: Path) -> N
             setting = Setting(tmp_path, stack)
             for step in (
                 a_job_fails_or_its_command_is_missing,
-                a_monthly_job_changes_to_each_minute,
+                a_monthly_job_changes_to_every_minute,
                 a_template_empties_the_rules,
                 a_holder_crashes,
                 a_quota_is_full,
                 an_operator_ends_the_sessions_of_a_team,
                 a_team_serves_the_page_and_empties_its_access_token,
                 a_backup_gets_other_files,
-                all_alerts_end_after_their_remedies,
+                all_alerts_resolve_after_their_remedies,
                 a_rolling_restart_and_a_failover_fire_no_alert,
                 # These change the view, so they follow the step that counts views.
                 the_clock_of_the_primary_is_ten_minutes_behind,
-                the_timer_for_backups_has_stopped,
+                the_backup_timer_has_stopped,
                 a_script_deletes_a_data_directory,
-                all_alerts_end_after_their_remedies,
+                all_alerts_resolve_after_their_remedies,
             ):
                 print(step.__name__.replace("_", " "), flush=True)
                 step(setting)

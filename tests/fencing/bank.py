@@ -191,8 +191,8 @@ class Bank:
             "recoveries from a lagging survivor": lambda: recover(lags=True),
             "recoveries from a current survivor": lambda: recover(lags=False),
             "emptied clusters": operator.empty_all_directories,
-            "old copies of one member": operator.put_back_one_directory,
-            "old copies of all members": operator.put_back_all_directories,
+            "old copies of one member": operator.roll_back_one_directory,
+            "old copies of all members": operator.roll_back_all_directories,
             "rollbacks": lambda: operator.roll_back(
                 earlier, self.dice.sample(list(self.locks.addresses), next(sizes))
             ),
@@ -289,11 +289,11 @@ class Bank:
     def wait_for_all_workers(self) -> None:
         since = time.monotonic()
 
-        def all_work() -> bool:
+        def all_are_working() -> bool:
             self.step()
             return all(worker.confirmed_at > since for worker in self.workers)
 
-        servers.until(all_work, "a transfer of each worker")
+        servers.until(all_are_working, "a transfer of each worker")
 
     def audit(self) -> None:
         """A single statement reads a single snapshot. If the balances are correct, so

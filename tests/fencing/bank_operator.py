@@ -26,14 +26,14 @@ class Operator:
         self.locks.lose_all_data()
         self.locks.start()
 
-    def put_back_all_directories(self) -> None:
+    def roll_back_all_directories(self) -> None:
         self._copy(*self.locks.addresses)
         self.work()
         self.locks.kill()
         self._put_back(*self.locks.addresses)
         self.locks.start()
 
-    def put_back_one_directory(self, pause: bool = False) -> int:
+    def roll_back_one_directory(self, pause: bool = False) -> int:
         """Leaves the newest entries only on the primary, and kills or pauses it.
 
         Returns the number of that member.

@@ -141,14 +141,14 @@ class Worker:
 def main() -> None:
     orders: queue.SimpleQueue[str] = queue.SimpleQueue()
 
-    def read_orders() -> None:
+    def read_commands() -> None:
         for line in sys.stdin:
             orders.put(line.strip())
         os._exit(0)
 
     # Each pause loses a session, which the library reports as a warning.
     logging.getLogger("plumeria").setLevel(logging.ERROR)
-    threading.Thread(target=read_orders, daemon=True).start()
+    threading.Thread(target=read_commands, daemon=True).start()
     random.seed(int(sys.argv[2]))
     worker = Worker(os.environ["DATABASE_URL"], sys.argv[1] == "fence")
     order = None

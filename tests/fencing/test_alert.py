@@ -104,7 +104,7 @@ def test_a_lost_lock_fires_the_alert_and_each_panel_has_data(
 
 
 @pytest.mark.parametrize("language", ["python", "node"])
-def test_a_job_that_ends_after_its_loss_fires_the_alert_by_otlp(
+def test_a_job_that_exits_after_losing_its_lock_fires_the_alert_via_otlp(
     shop: Application, language: str
 ) -> None:
     shop.start(language, "otlp", "short", OTEL_METRIC_EXPORT_INTERVAL="600000")

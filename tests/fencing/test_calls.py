@@ -23,8 +23,8 @@ from drivers import Driver
 from plumeria.sql import create_table
 from test_fence_scenarios import (
     TOO_SMALL,
-    a_later_write_refuses_the_holder,
-    both_continue,
+    a_later_write_fences_out_the_holder,
+    check_both_can_continue,
     increment,
     refusal,
 )
@@ -37,7 +37,7 @@ def the_table_is_created_once(pair: Pair) -> None:
     pair.store.run("DROP TABLE plumeria_fences")
     try:
         pair.old("create")
-        both_continue(pair, 100)
+        check_both_can_continue(pair, 100)
         # JPA keeps the only connection of its pool until the reset.
         pair.new("reset", "create")
         refusal(pair.old, "begin", match=TOO_SMALL)
@@ -63,7 +63,7 @@ def an_existing_table_needs_no_privilege(pair: Pair) -> None:
 def only_postgresql_creates_the_table_of_a_tenant(pair: Pair) -> None:
     if pair.store.dialect != "postgresql":
         refusal(pair.old, "create tenant", match="PostgreSQL")
-        return both_continue(pair, 100)
+        return check_both_can_continue(pair, 100)
     pair.store.run("CREATE SCHEMA tenant")
     try:
         pair.old("create tenant", "create tenant")
@@ -76,7 +76,7 @@ def only_postgresql_creates_the_table_of_a_tenant(pair: Pair) -> None:
 
 def a_failed_creation_leaves_no_transaction(pair: Pair) -> None:
     refusal(pair.old, "create absent", match="absent|PostgreSQL")
-    both_continue(pair, 100)
+    check_both_can_continue(pair, 100)
 
 
 def sets_and_permits_have_their_own_rows(pair: Pair) -> None:
@@ -94,10 +94,10 @@ def sets_and_permits_have_their_own_rows(pair: Pair) -> None:
     assert pair.store.run(query) == rows
 
 
-def a_further_fence_needs_a_fenced_transaction(pair: Pair) -> None:
+def an_additional_fence_needs_a_fenced_transaction(pair: Pair) -> None:
     pair.old("begin", "fence", "write 1", "end")
     refusal(pair.new, "plain", "fence", match="you started yourself")
-    both_continue(pair, 1)
+    check_both_can_continue(pair, 1)
 
 
 def a_rolled_back_test_commits_nothing(pair: Pair) -> None:
@@ -106,7 +106,7 @@ def a_rolled_back_test_commits_nothing(pair: Pair) -> None:
     refusal(pair.old, "begin", "sql UPDATE accounts SET balance = 1", "throw")
     assert pair.old("begin", "read", "end") == [101]
     pair.old("rollback")
-    both_continue(pair, 100)
+    check_both_can_continue(pair, 100)
 
 
 ALL = {f"{target.language}-{target.adapter}" for target in each_adapter()}
@@ -118,13 +118,13 @@ SQLALCHEMY = named(python="sqlalchemy sqlalchemy_core sqlalchemy_async")
 # Each scenario, and the adapters whose API offers its call. An adapter name can have a
 # server suffix.
 TABLE: dict[Callable[[Pair], None], set[str]] = {
-    a_later_write_refuses_the_holder: ALL,
+    a_later_write_fences_out_the_holder: ALL,
     the_table_is_created_once: ALL,
     # For PostgreSQL, all libraries have the same statement, which test_table.py runs.
     an_existing_table_needs_no_privilege: {f"{it}-mysql" for it in ALL},
     a_failed_creation_leaves_no_transaction: ALL,
     sets_and_permits_have_their_own_rows: ALL,
-    a_further_fence_needs_a_fenced_transaction: DATABASE_SQL | JDBC | SPRING,
+    an_additional_fence_needs_a_fenced_transaction: DATABASE_SQL | JDBC | SPRING,
     a_rolled_back_test_commits_nothing: (
         SQLALCHEMY
         | PG

@@ -113,7 +113,7 @@ def is_running(store):
     )
 
 
-def fail_beside(store, driver, name, activity):
+def fail_during_statement(store, driver, name, activity):
     driver.start_over(name)
     driver("begin", f"sql {CLEAR}", LINES[activity])
     servers.until(lambda: is_running(store), "the statement")
@@ -123,7 +123,7 @@ def fail_beside(store, driver, name, activity):
 def check_unanswered(store, cluster, name, command, activity, fate, **variables):
     proxy = store.closes(CancellationProxy(store.url, fate))
     driver = Driver(command, proxy.url, LOCK_ENDPOINTS=cluster.endpoints, **variables)
-    fail_beside(store, store.closes(driver), name, activity)
+    fail_during_statement(store, store.closes(driver), name, activity)
     end_statements(store)
     driver("reset")
     increment(driver)
@@ -135,14 +135,14 @@ def check_unanswered(store, cluster, name, command, activity, fate, **variables)
 @pytest.mark.parametrize("fate", ["ignored", "dropped"])
 @pytest.mark.parametrize("version", ["newest", "oldest"] if wants_all() else ["newest"])
 @pytest.mark.parametrize("adapter, activity", CASES if wants_all() else CASES[:2])
-def test_a_failed_block_ends_without_its_cancellation(
+def test_a_failed_section_exits_even_if_its_cancellation_is_unanswered(
     store, cluster, name, adapter, activity, version, fate
 ):
     command = python.oldest(adapter) if version == "oldest" else python.command(adapter)
     check_unanswered(store, cluster, name, command, activity, fate)
 
 
-def test_a_failed_block_of_sqlalchemy_with_psycopg_ends_without_its_cancellation(
+def test_a_failed_sqlalchemy_psycopg_section_exits_even_if_its_cancellation_is_unanswered(
     store, cluster, name
 ):
     # The driver prefers asyncpg, unless it expects PgBouncer.
@@ -153,14 +153,16 @@ def test_a_failed_block_of_sqlalchemy_with_psycopg_ends_without_its_cancellation
 
 
 @pytest.mark.parametrize("adapter, activity", CASES if wants_all() else CASES[2:3])
-def test_a_cancellation_passes_pgbouncer(store, cluster, name, adapter, activity):
+def test_a_cancellation_passes_through_pgbouncer(
+    store, cluster, name, adapter, activity
+):
     try:
         url = store.stack.enter_context(servers.pgbouncer(store.url))
     except servers.Missing as missing:
         pytest.skip(f"{adapter}: {missing}")
     variables = {"LOCK_ENDPOINTS": cluster.endpoints, "PGBOUNCER": "1"}
     driver = store.closes(Driver(python.command(adapter), url, **variables))
-    fail_beside(store, driver, name, activity)
+    fail_during_statement(store, driver, name, activity)
     servers.until(lambda: not is_running(store), "the end of the statement")
     assert store.balance() == 100
 
@@ -224,7 +226,7 @@ def test_psycopg_cancels_only_with_a_timeout(store, monkeypatch, kind, can_cance
         with contextlib.suppress(psycopg.OperationalError):
             db.execute(ENDLESS)
 
-    def fail_beside_thread():
+    def fail_while_thread_runs():
         db = store.connect()
         thread = threading.Thread(target=run_statement, args=[db])
         with pytest.raises(ZeroDivisionError), fenced(db, Paused(33)):
@@ -234,7 +236,7 @@ def test_psycopg_cancels_only_with_a_timeout(store, monkeypatch, kind, can_cance
         thread.join()
         return db.closed
 
-    async def fail_beside_task():
+    async def fail_while_task_runs():
         async with await psycopg.AsyncConnection.connect(store.url) as db:
             with pytest.raises(ZeroDivisionError):
                 async with fenced(db, Paused(33)) as tx:
@@ -245,7 +247,9 @@ def test_psycopg_cancels_only_with_a_timeout(store, monkeypatch, kind, can_cance
             return db.closed
 
     closed = (
-        fail_beside_thread() if kind == "thread" else asyncio.run(fail_beside_task())
+        fail_while_thread_runs()
+        if kind == "thread"
+        else asyncio.run(fail_while_task_runs())
     )
     assert closed != can_cancel
     assert bool(is_running(store)) != can_cancel

@@ -61,7 +61,7 @@ with plumeria.Client() as client, client.lock(sys.argv[1]):
 @pytest.mark.parametrize(
     "program", [FROZEN_CONNECTION, NO_SETTINGS], ids=["frozen", "no settings"]
 )
-def test_the_hooks_are_installed_in_any_state_of_django(
+def test_the_hooks_are_installed_whatever_state_django_is_in(
     cluster: LockCluster, name: str, program: str
 ) -> None:
     variables = clean_environment(LOCK_ENDPOINTS=cluster.endpoints)

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.parametrize("store", ["postgresql"], indirect=True)
 RECIPE = RECIPES["postgresql"]
 
 
-def test_a_write_that_outlives_its_block_is_refused_after_later_uses(
+def test_a_write_that_outlives_its_section_is_rejected_after_later_acquisitions(
     store, client, name
 ):
     create_table(store.admin)
@@ -43,9 +43,7 @@ def test_a_write_that_outlives_its_block_is_refused_after_later_uses(
     assert store.balance() == 70
 
 
-def test_the_error_after_the_loss_of_a_cluster_leads_to_a_restore_that_works(
-    store, start
-):
+def test_the_error_after_losing_a_cluster_leads_to_a_working_restore(store, start):
     with servers.lock_cluster(3) as locks:
 
         def withdraw():

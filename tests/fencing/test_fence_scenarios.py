@@ -43,7 +43,7 @@ def refusal(driver: Driver, *lines: str, match: str | None = None) -> str:
     return str(raised.value)
 
 
-def both_continue(pair: Pair, balance: int) -> None:
+def check_both_can_continue(pair: Pair, balance: int) -> None:
     """Checks that the scenario left this balance, no open transaction and no locked
     row.
     """
@@ -52,13 +52,13 @@ def both_continue(pair: Pair, balance: int) -> None:
     assert pair.store.balance() == balance + 2
 
 
-def a_later_write_refuses_the_holder(pair: Pair) -> None:
-    both_continue(pair, 100)
+def a_later_write_fences_out_the_holder(pair: Pair) -> None:
+    check_both_can_continue(pair, 100)
     refusal(pair.old, "begin", match=TOO_SMALL)
     assert pair.new("begin", "read", "end") == [102]
 
 
-def a_later_read_refuses_the_holder(pair: Pair) -> None:
+def a_later_read_fences_out_the_holder(pair: Pair) -> None:
     assert pair.new("begin", "read", "end") == [100]
     refusal(pair.old, "begin", match=TOO_SMALL)
 
@@ -76,7 +76,7 @@ def a_lost_lock_is_refused(pair: Pair) -> None:
 def an_error_rolls_back(line: str, error: str, pair: Pair) -> None:
     pair.old("begin", "write 1", "read")
     refusal(pair.old, line, match=error)
-    both_continue(pair, 100)
+    check_both_can_continue(pair, 100)
 
 
 def an_enclosing_transaction_is_refused_and_kept(end: str, pair: Pair) -> None:
@@ -84,10 +84,10 @@ def an_enclosing_transaction_is_refused_and_kept(end: str, pair: Pair) -> None:
         pair.old("enclose", "write 50")
     except Unsupported:
         assert pair.target.language in ("go", "rust"), "only their types can prevent it"
-        return both_continue(pair, 100)
+        return check_both_can_continue(pair, 100)
     refusal(pair.old, "begin", match=ENCLOSED)
     pair.old(end)
-    both_continue(pair, 50 if end == "commit" else 100)
+    check_both_can_continue(pair, 50 if end == "commit" else 100)
 
 
 def an_earlier_read_is_forgotten(pair: Pair) -> None:
@@ -101,12 +101,14 @@ def an_earlier_read_is_forgotten(pair: Pair) -> None:
     assert pair.new("read", "end") == [101]
 
 
-def an_inner_end_is_reported(line: str, pair: Pair) -> None:
+def ending_the_transaction_inside_the_section_is_reported(
+    line: str, pair: Pair
+) -> None:
     # Some frameworks reject a call to their own method before it takes effect.
     error = ENDED if line.startswith("sql") else f"{ENDED}|forbidden|[Nn]ot allowed"
     pair.old("begin", "read")
     refusal(pair.old, line, "end", match=error)
-    both_continue(pair, 100)
+    check_both_can_continue(pair, 100)
 
 
 def can_undo(pair: Pair) -> bool:
@@ -131,24 +133,26 @@ def can_undo(pair: Pair) -> bool:
     return adapter not in ("asyncpg", "psycopg2") and (adapter, server) not in cannot
 
 
-def a_write_after_an_inner_end_is_undone_or_reported(line: str, pair: Pair) -> None:
+def a_write_after_the_transaction_ended_early_is_undone_or_reported(
+    line: str, pair: Pair
+) -> None:
     pair.old("begin", "read")
     error = refusal(pair.old, line, "write 1", "end")
     balance = pair.store.balance()
     assert balance == 100 or not can_undo(pair) and "may have been committed" in error
-    both_continue(pair, balance)
+    check_both_can_continue(pair, balance)
 
 
-def a_second_transaction_does_not_pass_for_the_first(pair: Pair) -> None:
+def a_second_transaction_is_not_mistaken_for_the_first(pair: Pair) -> None:
     pair.old("begin", "sql ROLLBACK")
     refusal(pair.old, "try BEGIN", "write 1", "end", match=ENDED)
-    both_continue(pair, 100)
+    check_both_can_continue(pair, 100)
 
 
 def a_savepoint_keeps_the_fence(pair: Pair) -> None:
     pair.old("begin", "sql SAVEPOINT own", "sql UPDATE accounts SET balance = 1")
     pair.old("sql ROLLBACK TO SAVEPOINT own", "end")
-    both_continue(pair, 100)
+    check_both_can_continue(pair, 100)
 
 
 def ddl_is_fenced_or_reported(pair: Pair) -> None:
@@ -158,28 +162,28 @@ def ddl_is_fenced_or_reported(pair: Pair) -> None:
     else:
         pair.old("end")
     assert pair.store.run("SELECT n FROM scratch") == []
-    both_continue(pair, 100)
+    check_both_can_continue(pair, 100)
 
 
-def a_swallowed_error_is_no_silent_rollback(pair: Pair) -> None:
+def a_swallowed_error_does_not_roll_back_silently(pair: Pair) -> None:
     pair.old("begin", "sql UPDATE accounts SET balance = 50")
     pair.old("try INSERT INTO accounts VALUES (7, 0)")
     try:
         pair.old("end")
     except Refused as error:
         assert re.search("^unsafe .*savepoint", str(error))
-        return both_continue(pair, 100)
-    both_continue(pair, 50)
+        return check_both_can_continue(pair, 100)
+    check_both_can_continue(pair, 50)
 
 
-def a_block_that_ignores_its_transaction_is_reported(pair: Pair) -> None:
+def a_section_that_ignores_its_transaction_is_reported(pair: Pair) -> None:
     pair.old("begin", "end", "unlock", f"strict {pair.name}")
     for _ in range(2):
         refusal(pair.old, "begin", "end", match="^unsafe .*protected nothing")
         increment(pair.old)
 
 
-def a_timeout_in_the_wait_for_the_row_is_not_repeated(pair: Pair) -> None:
+def a_row_lock_timeout_is_not_retried(pair: Pair) -> None:
     pair.store.run("SET GLOBAL innodb_lock_wait_timeout = 1")
     try:
         pair.close()
@@ -194,7 +198,7 @@ def a_timeout_in_the_wait_for_the_row_is_not_repeated(pair: Pair) -> None:
         pair.store.run("SET GLOBAL innodb_lock_wait_timeout = DEFAULT")
 
 
-def a_missing_table_is_named(pair: Pair) -> None:
+def a_missing_table_is_reported_by_name(pair: Pair) -> None:
     pair.store.run("ALTER TABLE plumeria_fences RENAME TO scratch")
     try:
         error = refusal(pair.old, "begin", match="plumeria_fences")
@@ -202,7 +206,7 @@ def a_missing_table_is_named(pair: Pair) -> None:
         pair.store.run("ALTER TABLE scratch RENAME TO plumeria_fences")
     # sqlx errors cannot be extended, so the suggested fix goes to the log.
     assert "in a migration" in error or pair.target.language == "rust"
-    both_continue(pair, 100)
+    check_both_can_continue(pair, 100)
 
 
 def at_each_step(
@@ -250,7 +254,7 @@ def a_pause_loses_no_update(begin: str, pair: Pair) -> None:
     assert outcomes == {"refused", "committed"}
 
 
-def the_transaction_has_the_chosen_level(pair: Pair) -> None:
+def the_transaction_has_the_chosen_isolation_level(pair: Pair) -> None:
     for level in LEVELS:
         has_it = f"current_setting('transaction_isolation') = '{level}'"
         count = f"sql UPDATE accounts SET balance = balance + 1 WHERE {has_it}"
@@ -258,7 +262,7 @@ def the_transaction_has_the_chosen_level(pair: Pair) -> None:
     assert pair.store.balance() == 103
 
 
-def a_connection_that_dies_in_a_statement_confirms_no_lost_write(pair: Pair) -> None:
+def a_connection_lost_mid_statement_never_confirms_a_lost_write(pair: Pair) -> None:
     def cut(gate: Gate, old: Future[None], _: ThreadPoolExecutor) -> None:
         assert gate.link
         gate.link.cut()
@@ -272,7 +276,7 @@ def a_connection_that_dies_in_a_statement_confirms_no_lost_write(pair: Pair) -> 
     at_each_step(pair, "begin", cut)
 
 
-def a_connection_that_dies_in_an_idle_block_is_reported(pair: Pair) -> None:
+def a_connection_lost_in_an_idle_section_is_reported(pair: Pair) -> None:
     assert pair.old.proxy
     tag = uuid.uuid4().hex
     pair.old("begin", f"sql UPDATE accounts SET balance = 1 WHERE '{tag}' <> ''")
@@ -306,8 +310,8 @@ ALL = (*NETWORK, "sqlite")
 ENDS = ("commit", "rollback", "sql COMMIT", "sql ROLLBACK")
 # The servers, the scenario, and its first arguments.
 TABLE: list[tuple[Any, ...]] = [
-    (ALL, a_later_write_refuses_the_holder),
-    (ALL, a_later_read_refuses_the_holder),
+    (ALL, a_later_write_fences_out_the_holder),
+    (ALL, a_later_read_fences_out_the_holder),
     (ALL, a_lost_lock_is_refused),
     (ALL, an_error_rolls_back, "throw", "thrown"),
     (ALL, an_error_rolls_back, "cancel", "^other"),
@@ -315,28 +319,34 @@ TABLE: list[tuple[Any, ...]] = [
     (ALL, an_enclosing_transaction_is_refused_and_kept, "commit"),
     (ALL, an_enclosing_transaction_is_refused_and_kept, "rollback"),
     (ALL, an_earlier_read_is_forgotten),
-    *((ALL, an_inner_end_is_reported, end) for end in ENDS),
-    *((ALL, a_write_after_an_inner_end_is_undone_or_reported, end) for end in ENDS),
-    (ALL, a_second_transaction_does_not_pass_for_the_first),
+    *(
+        (ALL, ending_the_transaction_inside_the_section_is_reported, end)
+        for end in ENDS
+    ),
+    *(
+        (ALL, a_write_after_the_transaction_ended_early_is_undone_or_reported, end)
+        for end in ENDS
+    ),
+    (ALL, a_second_transaction_is_not_mistaken_for_the_first),
     (
         ("mysql", "mariadb"),
-        a_write_after_an_inner_end_is_undone_or_reported,
+        a_write_after_the_transaction_ended_early_is_undone_or_reported,
         "sql CREATE TABLE scratch (n INTEGER)",
     ),
     (ALL, a_savepoint_keeps_the_fence),
     (ALL, ddl_is_fenced_or_reported),
-    (ALL, a_swallowed_error_is_no_silent_rollback),
-    (NETWORK, a_block_that_ignores_its_transaction_is_reported),
-    (("mysql",), a_timeout_in_the_wait_for_the_row_is_not_repeated),
-    (ALL, a_missing_table_is_named),
+    (ALL, a_swallowed_error_does_not_roll_back_silently),
+    (NETWORK, a_section_that_ignores_its_transaction_is_reported),
+    (("mysql",), a_row_lock_timeout_is_not_retried),
+    (ALL, a_missing_table_is_reported_by_name),
     (("postgresql",), the_call_adds_two_round_trips),
-    (("postgresql",), the_transaction_has_the_chosen_level),
+    (("postgresql",), the_transaction_has_the_chosen_isolation_level),
     (("pgbouncer", "sqlite"), a_pause_loses_no_update, "begin"),
     *((DIRECT, a_pause_loses_no_update, f"begin {level}") for level in LEVELS),
     # PostgreSQL treats this level as read committed.
     (("mysql", "mariadb"), a_pause_loses_no_update, "begin read uncommitted"),
-    (NETWORK, a_connection_that_dies_in_a_statement_confirms_no_lost_write),
-    (NETWORK, a_connection_that_dies_in_an_idle_block_is_reported),
+    (NETWORK, a_connection_lost_mid_statement_never_confirms_a_lost_write),
+    (NETWORK, a_connection_lost_in_an_idle_section_is_reported),
 ]
 
 

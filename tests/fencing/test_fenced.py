@@ -63,7 +63,7 @@ def test_a_holder_is_refused_although_a_later_reader_has_rolled_back(
 
 
 @on("sqlite")
-def test_a_revoke_hook_passes_only_until_it_ends(
+def test_a_revoke_hook_passes_the_fence_only_while_it_runs(
     store: Sql, client: plumeria.Client, cluster: LockCluster, name: str
 ) -> None:
     db, passed = store.connect(), []
@@ -125,7 +125,7 @@ def test_no_savepoint_or_fenced_block_can_precede_the_fence(store: Sql) -> None:
 
 
 @on("postgresql")
-def test_the_quiet_rollback_of_psycopg_is_reported(store: Sql) -> None:
+def test_a_silent_psycopg_rollback_is_reported(store: Sql) -> None:
     async def roll_back() -> None:
         async with (
             await psycopg.AsyncConnection.connect(store.url) as db,
@@ -143,7 +143,7 @@ def test_the_quiet_rollback_of_psycopg_is_reported(store: Sql) -> None:
 
 
 @on("postgresql")
-def test_wrong_calls_name_the_right_one(store: Sql) -> None:
+def test_errors_for_wrong_calls_suggest_the_right_call(store: Sql) -> None:
     db = store.connect()
 
     async def mix_up() -> None:
@@ -296,7 +296,7 @@ def test_django_refuses_atomic_requests_but_not_a_test_case(
 
 
 @on("postgresql")
-def test_a_session_cannot_route_statements_past_the_fence(store: Sql) -> None:
+def test_a_session_cannot_route_statements_around_the_fence(store: Sql) -> None:
     default, other = engine(store), engine(store)
 
     class Routing(orm.Session):
@@ -404,7 +404,7 @@ def test_a_strict_client_accepts_correct_blocks_that_allow_no_table(
 
 @on("postgresql")
 @pytest.mark.parametrize("uses_tx", [True, False])
-def test_a_failed_block_of_asyncpg_with_a_running_statement_leaves_no_transaction(
+def test_a_failed_asyncpg_section_with_a_running_statement_leaves_no_transaction(
     store: Sql, uses_tx: bool
 ) -> None:
     async def fail() -> None:
@@ -437,7 +437,7 @@ def test_the_tx_of_a_session_is_a_container(store: Sql) -> None:
 
 
 @on("postgresql")
-def test_a_cursor_of_the_block_is_refused_after_its_end(store: Sql) -> None:
+def test_a_cursor_is_rejected_after_its_section_ends(store: Sql) -> None:
     async def leak() -> None:
         connect = psycopg.AsyncConnection.connect
         async with await connect(store.url, autocommit=True) as db:
@@ -457,7 +457,7 @@ def test_a_cursor_of_the_block_is_refused_after_its_end(store: Sql) -> None:
 
 @on("sqlite")
 @pytest.mark.parametrize("autocommit", [True, False])
-def test_an_adapter_of_sqlite_needs_a_transaction(store: Sql, autocommit: bool) -> None:
+def test_a_sqlite_adapter_needs_a_transaction(store: Sql, autocommit: bool) -> None:
     db = store.connect(autocommit)
     adapter = Adapter("sqlite", lambda: db, lambda _, *it: db.execute(*it).fetchall())
     refusal = pytest.raises(UnsafeTransaction, match="outside a transaction")
@@ -474,7 +474,7 @@ def open_with_peewee(store: Sql) -> peewee.Database:
 
 
 @on()
-def test_the_adapter_of_the_reference_fences_the_models_of_peewee(store: Sql) -> None:
+def test_the_reference_adapter_fences_peewee_models(store: Sql) -> None:
     db = store.closes(open_with_peewee(store))
     names: dict[str, Any] = {"db": db}
     exec(block("Other libraries").replace("postgresql", store.dialect), names)

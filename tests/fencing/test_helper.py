@@ -66,7 +66,7 @@ def passes(db, *locks):
     return True
 
 
-def check_order_of_tokens(db):
+def check_token_order(db):
     tokens = [33, 33, 2**53 - 1, 2**53 - 2, 33]
     assert [passes(db, Paused(token)) for token in tokens] == [1, 1, 1, 0, 0]
 
@@ -87,11 +87,11 @@ def test_two_programs_can_create_the_table_at_the_same_time(store):
 
 @on()
 def test_a_smaller_token_is_refused_and_an_equal_one_is_not(db):
-    check_order_of_tokens(db)
+    check_token_order(db)
 
 
 @on()
-def test_readers_refuse_earlier_writers_but_not_each_other(db):
+def test_readers_fence_out_earlier_writers_but_not_each_other(db):
     steps = [(5, False), (8, True), (7, True), (5, False), (9, False), (8, True)]
     passed = [passes(db, Paused(token, shared=shared)) for token, shared in steps]
     assert passed == [True, True, True, False, True, False]
@@ -116,7 +116,7 @@ def test_names_that_a_collation_would_merge_have_their_own_fences(db):
 
 
 @on()
-def test_each_slot_of_a_semaphore_and_the_lock_of_its_name_has_a_fence(
+def test_each_semaphore_slot_and_the_lock_of_the_same_name_has_its_own_fence(
     store, db, client, name
 ):
     semaphore = client.semaphore(name, 2)
@@ -129,7 +129,9 @@ def test_each_slot_of_a_semaphore_and_the_lock_of_its_name_has_a_fence(
 
 
 @on("sqlite")
-def test_sets_runs_and_revoke_hooks_can_fence(store, db, client, cluster, name):
+def test_lock_sets_job_runs_and_revoke_hooks_can_be_fenced(
+    store, db, client, cluster, name
+):
     with client.lock_all([f"{name}/1", f"{name}/2"]) as held:
         assert passes(db, *held.values())
         with pytest.raises(TypeError, match="values"):
@@ -259,7 +261,7 @@ def mysqlclient(store):
     return driver.connect(**store.address)
 
 
-def sqlite_with_own_rows(store):
+def sqlite_with_custom_rows(store):
     db = sqlite3.connect(store.address)
     db.row_factory = lambda cursor, row: object()
     return db
@@ -289,7 +291,7 @@ DRIVERS = {
         **s.address, cursorclass=pymysql.cursors.SSDictCursor
     ),
     "mysqlclient": mysqlclient,
-    "sqlite-own-rows": sqlite_with_own_rows,
+    "sqlite-own-rows": sqlite_with_custom_rows,
 }
 
 
@@ -301,8 +303,8 @@ DRIVERS = {
     ],
     indirect=["store"],
 )
-def test_each_driver_works_with_its_kinds_of_rows(store, db, driver):
-    check_order_of_tokens(store.closes(DRIVERS[driver](store)))
+def test_each_driver_works_with_all_its_row_types(store, db, driver):
+    check_token_order(store.closes(DRIVERS[driver](store)))
 
 
 @on("postgresql")
@@ -363,7 +365,7 @@ def test_sqlalchemy_commits_the_fence_and_is_refused_in_autocommit(store, db, ki
             orm.Session(engine) if kind == "session" else engine.connect()
         )
 
-    check_order_of_tokens(connect(engine(store)))
+    check_token_order(connect(engine(store)))
     with pytest.raises(UnsafeTransaction, match="in autocommit mode"):
         enter(connect(engine(store, isolation_level="AUTOCOMMIT")), Paused(33, "b"))
 

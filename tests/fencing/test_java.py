@@ -14,7 +14,7 @@ JAVA = Path(__file__).parents[2] / "clients/java"
 
 @pytest.mark.skipif(not shutil.which("mvn"), reason="no mvn")
 @pytest.mark.timeout(900)
-def test_the_fence_for_jdbc_holds_in_postgresql_and_mariadb():
+def test_the_jdbc_fence_holds_in_postgresql_and_mariadb():
     try:
         with servers.postgresql() as url, servers.mysql("mariadbd") as mariadb:
             urls = [

@@ -70,7 +70,7 @@ class Job:
         with contextlib.suppress(BrokenPipeError):
             self.process.stdin.write(f"{part}\n".encode())
 
-    def end_input(self) -> None:
+    def close_input(self) -> None:
         assert self.process.stdin
         self.process.stdin.close()
 
@@ -207,12 +207,12 @@ def test_a_job_that_runs_starts_or_ends_in_an_outage_succeeds_once(
     with no_majority(clusters[no_majority]), all_paused(clusters[all_paused]):
         began = time.monotonic()
         for job in ending:
-            job.end_input()
+            job.close_input()
         for job in running:
             job.feed("middle")
         starting = start_all("starts")
         for job in starting:
-            job.end_input()
+            job.close_input()
             job.wait_until(lambda it=job: "calling" in it.log.read_text())
         sleep_until(began + min(seconds, TIMES.lease))
         for job in running:
@@ -224,7 +224,7 @@ def test_a_job_that_runs_starts_or_ends_in_an_outage_succeeds_once(
     print(f"the outage has lasted {time.monotonic() - began:.1f} s")
 
     for job in running:
-        job.end_input()
+        job.close_input()
     jobs = running + ending + starting
     assert not [job for job in jobs if job.process.wait(TIMEOUT) != 0]
     runs: dict[str, Any] = {}

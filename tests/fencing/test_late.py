@@ -19,7 +19,7 @@ import servers
 from adapters import Pair, Target, name_of, oldest_targets, targets
 from plumeria.sql import UnsafeTransaction, create_table, fenced
 from stores import Sql
-from test_fence_scenarios import TOO_SMALL, both_continue, increment, refusal
+from test_fence_scenarios import TOO_SMALL, check_both_can_continue, increment, refusal
 from test_fence_scenarios import later_cluster as later_cluster
 from test_fence_scenarios import pair_of as pair_of
 from test_helper import Paused, on
@@ -51,7 +51,7 @@ def test_no_late_write_commits(
 
     old("begin", f"sql {CLEAR}")
     refusal(old, f"abandon {CLEAR}", match="thrown")
-    both_continue(pair, 100)
+    check_both_can_continue(pair, 100)
 
     if target.language == "node":
         sleep = "pg_sleep" if target.server == "postgresql" else "sleep"
@@ -59,7 +59,7 @@ def test_no_late_write_commits(
             pair.start_over()
             old("begin", f"sql {CLEAR}", f"start SELECT {sleep}(0.08)")
             refusal(old, f"late {verb}", match="thrown")
-            both_continue(pair, 100)
+            check_both_can_continue(pair, 100)
 
     pair.start_over()
     old("begin", f"sql {CLEAR}", f"sql {IDLE_TIMEOUTS[target.server]}")
@@ -124,7 +124,7 @@ def test_a_cancelled_block_leaves_no_statement_and_no_transaction(
 
 
 @on("postgresql")
-def test_a_late_named_cursor_spares_the_next_transaction(store: Sql) -> None:
+def test_a_late_named_cursor_does_not_affect_the_next_transaction(store: Sql) -> None:
     async def run() -> None:
         async with await psycopg.AsyncConnection.connect(store.url) as db:
             async with fenced(db, Paused(33)) as tx:
@@ -164,7 +164,7 @@ def test_a_cancellation_ends_a_failed_block_with_an_open_stream(store: Sql) -> N
 
 
 @on("postgresql")
-def test_another_thread_leaves_a_connection_before_it_is_freed(store: Sql) -> None:
+def test_a_connection_is_not_freed_while_another_thread_uses_it(store: Sql) -> None:
     create_table(store.admin)
     db, has_begun, was_open = store.connect(), threading.Event(), []
 

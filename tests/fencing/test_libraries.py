@@ -39,9 +39,7 @@ def variables(store: stores.Postgresql) -> Iterator[dict[str, str]]:
 
 @pytest.mark.parametrize("store", ["postgresql"], indirect=True)
 @pytest.mark.parametrize("language", ["node", "rust"])
-def test_the_checks_of_the_library_pass(
-    language: str, variables: dict[str, str]
-) -> None:
+def test_the_library_checks_pass(language: str, variables: dict[str, str]) -> None:
     try:
         if language == "rust":
             command = [*rust.command("sqlx"), "checks"]
@@ -61,7 +59,7 @@ def test_the_checks_of_the_library_pass(
     if wants_all()
     else ["pg", "postgres_js", "postgres_js_3", "kysely_oldest", "prisma"],
 )
-def test_no_statement_of_node_follows_the_end_of_its_transaction(
+def test_node_sends_no_statement_after_its_transaction_ends(
     adapter: str, variables: dict[str, str]
 ) -> None:
     try:
@@ -141,7 +139,7 @@ def test_spring_refuses_stale_entities_and_survives_a_broken_connection(
 
 
 @pytest.mark.parametrize("language", SAMPLES)
-def test_the_sample_of_the_page_is_in_the_tests(language: str) -> None:
+def test_the_documented_sample_is_in_the_tests(language: str) -> None:
     blocks = samples(f"docs/clients/{language}.md")
     (sample,) = [block for block in blocks if re.search(r"fenced[(.]", block)]
     tested = (ROOT / "clients" / language / SAMPLES[language]).read_text()

@@ -122,7 +122,7 @@ def test_members_that_may_not_create_a_cluster_name_the_setting_and_grant_nothin
 
 
 @pytest.mark.parametrize("pause", [True, False], ids=["paused", "killed"])
-def test_an_old_copy_of_one_member_lowers_no_token_and_the_old_primary_reports_it(
+def test_an_old_copy_of_one_member_does_not_lower_tokens_and_the_old_primary_reports_it(
     db: sqlite3.Connection, locks: servers.LockCluster, pause: bool
 ) -> None:
     def records() -> list[bytes]:
@@ -141,7 +141,7 @@ def test_an_old_copy_of_one_member_lowers_no_token_and_the_old_primary_reports_i
         servers.until(has_recorded, "a record of the commits")
 
     operator = Operator(locks, work)
-    primary = operator.put_back_one_directory(pause)
+    primary = operator.roll_back_one_directory(pause)
     ((greatest,),) = db.execute("SELECT seen FROM plumeria_fences")
     assert operator.next_token() > greatest
     assert count(db, locks.endpoints) > 11

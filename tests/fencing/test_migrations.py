@@ -36,7 +36,7 @@ def test_alembic_proposes_no_change(store, creator):
 @on("postgresql", "mysql")
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("creator", ["library", "drizzle"])
-def test_a_push_of_drizzle_keeps_the_tokens(store, creator):
+def test_drizzle_push_keeps_the_tokens(store, creator):
     try:
         directory = node.build()
     except servers.Missing as missing:

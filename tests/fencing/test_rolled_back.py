@@ -83,7 +83,7 @@ def test_the_samples_of_the_guide_pass(store):
 
 
 @on("sqlite")
-def test_the_unit_test_of_the_guide_on_fencing_passes() -> None:
+def test_the_unit_test_in_the_fencing_guide_passes() -> None:
     names: dict[str, Any] = {}
     exec(block("Test your transactions"), names)
     names["test_a_lost_lock_withdraws_nothing"]()

@@ -63,7 +63,7 @@ def recorded(store: Sql) -> Iterator[list[list[str]]]:
                 statements[-1].append(name)
 
 
-def one_statement_raises_a_set_in_byte_order(pair: Pair) -> None:
+def one_statement_fences_a_set_in_byte_order(pair: Pair) -> None:
     names = [f"{pair.name}/{name}" for name in NAMES]
     with recorded(pair.store) as statements:
         pair.old(f"all {' '.join(names)}", "write 1", "end")
@@ -104,7 +104,7 @@ def a_missing_row_in_the_result_is_rejected(pair: Pair) -> None:
         for target in matrix()
         if target.server in ("postgresql", "pgbouncer")
         for scenario in (
-            one_statement_raises_a_set_in_byte_order,
+            one_statement_fences_a_set_in_byte_order,
             one_stale_token_rejects_the_set_and_is_named,
             a_table_that_merges_two_names_of_a_set_is_rejected,
             a_missing_row_in_the_result_is_rejected,
@@ -126,7 +126,7 @@ def test_set(
 
 
 @on("postgresql")
-def test_each_token_for_one_row_is_judged(store: Sql) -> None:
+def test_every_token_for_the_same_row_is_checked(store: Sql) -> None:
     create_table(store.admin)
     db = store.connect()
     readers = [Paused(5, "b", shared=True), Paused(8, "b", shared=True)]
@@ -143,7 +143,7 @@ def test_each_token_for_one_row_is_judged(store: Sql) -> None:
 
 
 @on("postgresql")
-def test_more_locks_than_a_set_can_have_need_more_statements(store: Sql) -> None:
+def test_locks_beyond_the_set_size_limit_use_more_statements(store: Sql) -> None:
     create_table(store.admin)
     with recorded(store) as statements:
         enter(store.connect(), *(Paused(5, str(number)) for number in range(130)))

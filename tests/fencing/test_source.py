@@ -38,7 +38,7 @@ def normal(text: str) -> str:
 
 
 @pytest.mark.parametrize("language", LIBRARIES)
-def test_the_library_has_the_statements_of_the_source(language: str) -> None:
+def test_the_library_statements_match_the_source(language: str) -> None:
     pattern, dialects = LIBRARIES[language]
     texts = [path.read_text() for path in (ROOT / "clients" / language).glob(pattern)]
     (copy,) = [text for text in texts if "txid_current_if_assigned" in text]

@@ -37,7 +37,7 @@ def test_each_driver_rolls_back_confirms_and_begins_again(store: Sql) -> None:
             await db.execute(text(ADD) if is_session else ADD)
         await db.close()
 
-    async def until_there_are(count: int, condition: str) -> None:
+    async def wait_for_count(count: int, condition: str) -> None:
         query = f"{OTHERS} pid <> pg_backend_pid() AND {condition}"
         await asyncio.to_thread(until, lambda: len(store.run(query)) == count, query)
 
@@ -62,12 +62,12 @@ def test_each_driver_rolls_back_confirms_and_begins_again(store: Sql) -> None:
         async with fenced(first, held):
             await first.execute(ADD)
             has_passed.set()
-            await until_there_are(len(calls), "wait_event_type = 'Lock'")
+            await wait_for_count(len(calls), "wait_event_type = 'Lock'")
             cluster.stop_member(1)
             until(lambda: "suspended" in repr(held), "the suspension")
             with pytest.raises(plumeria.Unavailable, match="inside a fenced"):
                 await asyncio.create_task(held.confirm())
-        await until_there_are(0, "xact_start IS NOT NULL")
+        await wait_for_count(0, "xact_start IS NOT NULL")
         assert store.balance() == 101
         cluster.start_member(1)
         await following

@@ -66,7 +66,7 @@ def test_tenants_name_their_schemas(store: Sql, roles: list[Any]) -> None:
 
 
 @on("postgresql")
-def test_a_visible_table_needs_no_privilege_and_gets_no_twin(
+def test_a_visible_table_needs_no_privilege_and_is_not_duplicated(
     store: Sql, roles: list[Any]
 ) -> None:
     create_table(store.admin)
@@ -143,7 +143,7 @@ def test_a_pruned_table_still_refuses_stale_tokens(store: Sql) -> None:
 
 
 @on("postgresql")
-def test_the_query_of_the_guide_ends_only_a_holder_that_pauses_in_copy(
+def test_the_guides_query_terminates_only_a_holder_paused_in_copy(
     store: Sql,
 ) -> None:
     create_table(store.admin)

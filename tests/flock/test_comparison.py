@@ -67,7 +67,7 @@ def trials(request):
         yield started
 
 
-def test_a_script_does_the_same_as_under_flock(trials, round_number, case):
+def test_a_script_behaves_as_it_does_under_flock(trials, round_number, case):
     if missing := missing_programs(case.script):
         pytest.skip(f"no {missing[0]}")
     wanted = expected(case, lambda it: trials[round_number, it, "flock"].get())

@@ -161,7 +161,7 @@ class Trial:
         status = int(Path("status").read_text()) if Path("status").exists() else None
         return Observed(contents("out"), contents("signals"), self.survivors(), status, repr(self.output))
 
-    def end_survivors(self) -> None:
+    def kill_survivors(self) -> None:
         while self.survivors():
             for process, name in children(os.getpid()).items():
                 # After SIGKILL, PostgreSQL would leave its shared memory behind.
@@ -185,4 +185,4 @@ def run(case: Case, program: str, flags: str) -> Observed:
         except AssertionError as error:
             raise AssertionError(f"{program}: {error}; {trial.survivors()} run; {trial.output!r}") from None
         finally:
-            trial.end_survivors()
+            trial.kill_survivors()

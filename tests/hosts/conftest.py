@@ -40,7 +40,7 @@ def programs_with_yfs() -> Path:
 
 
 def pytest_configure(config):
-    if not workers.starts_tests(config) or obstacle():
+    if not workers.will_run_tests(config) or obstacle():
         return
     subprocess.run([HERE / "download"], check=True)
     if "PACKAGES" not in os.environ:

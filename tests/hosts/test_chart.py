@@ -109,7 +109,7 @@ class Chart(Case):
         self.token()
         self.assertEqual(self.pods()[id]["metadata"]["uid"], uid)
 
-    def test_the_former_chart_is_upgraded_and_members_are_replaced_added_and_removed(self) -> None:
+    def test_the_previous_chart_is_upgraded_and_members_are_replaced_added_and_removed(self) -> None:
         image = f"image.repository={node.FORMER_IMAGE},image.tag=former"
         self.install(f"helm install plumeria /packages/former/contrib/kubernetes/plumeria --set {image}")
         holder = self.hold()

@@ -20,7 +20,7 @@ wait
 
 
 class Members(Deployment):
-    def test_one_server_grows_to_three_under_a_holder(self) -> None:
+    def test_one_server_grows_to_three_while_a_lock_is_held(self) -> None:
         server, client, *_ = self.add_servers(1, OPERATOR, 2, 3)
         setup, first_lock = sample("operate/deploy", "sudo sh locks/"), sample("operate/deploy", "echo mine")
         self.assertLessEqual(len((setup + first_lock).splitlines()), 4)
@@ -40,7 +40,7 @@ class Members(Deployment):
         self.wait_for_status("3 of 3 members in sync")
         holder.assert_was_held()
 
-    def test_three_hosts_are_operated_under_a_holder(self) -> None:
+    def test_three_hosts_are_operated_while_a_lock_is_held(self) -> None:
         first, second, third = self.deploy()
         self.expect_shown("deploy", "`setup` lists the directories", self.deployment_output)
         self.expect_shown("deploy", "`lockctl init` returns once", self.deployment_output)
@@ -133,7 +133,7 @@ class Members(Deployment):
         usage = self.operate("lockctl --credentials locks/nightly/credentials run backup/db -- lockctl usage")
         self.expect_shown("security", "## Quotas", usage)
 
-    def test_the_package_is_upgraded_under_the_load_of_former_clients_and_purged(self) -> None:
+    def test_the_package_is_upgraded_under_load_from_older_clients_and_purged(self) -> None:
         members = self.deploy("former/plumeria_*.deb")
         self.operate(sample("operate/security", "--client nightly"))
         holder = Holder(self.hosts[OPERATOR], ADMIN, APPLICATION, flags="")
@@ -170,7 +170,7 @@ class Members(Deployment):
         )
         self.assertEqual(host.run("find /etc/systemd -name 'plumeria*'"), "")
 
-    def test_only_the_group_of_the_packaged_http_service_can_call_it(self) -> None:
+    def test_only_its_group_can_call_the_packaged_http_service(self) -> None:
         (host,) = self.add_servers(1)
         host.run(sample("operate/deploy", "sudo sh locks/"))
         host.run("""

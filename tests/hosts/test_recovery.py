@@ -82,7 +82,7 @@ class Recovery(Deployment):
         self.assert_has_recovered()
         self.assertNotIn("ran", self.operate(later_job).splitlines())
 
-    def test_after_the_loss_of_all_data_only_the_backup_of_the_timer_brings_a_cluster(self) -> None:
+    def test_after_losing_all_data_only_the_scheduled_backup_brings_the_cluster_back(self) -> None:
         first, *others = self.members
         self.hosts[OPERATOR].run(f"install -d -o {ADMIN} /backup")
         self.assertRegex(self.operate(sample(PAGE, "snapshot save")), "orders/report +mark")

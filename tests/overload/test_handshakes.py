@@ -61,7 +61,7 @@ def member(tmp_path):
         member.kill()
 
 
-def test_only_the_callers_that_are_still_there_get_a_handshake(member):
+def test_only_callers_that_are_still_connected_get_a_handshake(member):
     with ExitStack() as stack:
         member.pause()
         callers = [stack.enter_context(member.caller()) for _ in range(120)]
@@ -76,7 +76,7 @@ def test_only_the_callers_that_are_still_there_get_a_handshake(member):
     assert "TLS" not in "".join(line for line in member.log(1).read_text().splitlines() if "WARN" in line)
 
 
-def test_a_lease_outlasts_its_length_while_handshakes_are_stuck_in_a_young_view(member):
+def test_a_lease_does_not_expire_while_handshakes_are_stuck_in_a_new_view(member):
     lease_s = 8
     command = [*member.lockctl, "run", f"--lease={lease_s}s", "job", "--", "cat", "fifo"]
     os.mkfifo(member.directory / "fifo")

@@ -102,7 +102,7 @@ func (h *history) object(kind, name string, model porcupine.Model) *object {
 	return h.objects[name]
 }
 
-func (h *history) addUse(name string, g grant, operation porcupine.Operation) {
+func (h *history) addAcquisition(name string, g grant, operation porcupine.Operation) {
 	lock := h.object("lock", name, lockModel)
 	if h.uses[lock] == nil {
 		h.uses[lock] = map[grant][]porcupine.Operation{}
@@ -120,7 +120,7 @@ func (h *history) add(l *line) error {
 			p.Until = *p.Dropped
 		}
 		isExclusive, err := isExclusive(p.Mode)
-		h.addUse(l.Lock, p.grant, span{p.Until, p.Until}.of(promised{p.grant, isExclusive}))
+		h.addAcquisition(l.Lock, p.grant, span{p.Until, p.Until}.of(promised{p.grant, isExclusive}))
 		return err
 	case l.Transfer != nil && l.Lock != "":
 		h.ticket(ticketKey{l.Lock, l.Transfer.From}, l.Transfer.Until).isParked = true
@@ -174,13 +174,13 @@ func (h *history) addOperation(l *line) error {
 	case isKnown && action.Acquire != nil && answer.Granted != nil:
 		g := grant{l.Session, answer.Granted.Token}
 		isExclusive, err := isExclusive(action.Acquire.Mode)
-		h.addUse(l.Lock, g, when.of(acquire{grant: g, isExclusive: isExclusive}))
+		h.addAcquisition(l.Lock, g, when.of(acquire{grant: g, isExclusive: isExclusive}))
 		return err
 	case isKnown && action.Acquire != nil && (l.Returned == nil || word == "busy" || word == "withdrawn"):
 		// No caller got a guard, and an acquire may fail at any time.
 	case isKnown && action.Release != nil && (l.Returned == nil || word == "done"):
 		g := grant{l.Session, action.Release.Token}
-		h.addUse(l.Lock, g, when.of(release{g}))
+		h.addAcquisition(l.Lock, g, when.of(release{g}))
 	default:
 		return fmt.Errorf("the models do not know the action %s with this answer", l.Action)
 	}

@@ -73,7 +73,7 @@ var lockModel = porcupine.Model{
 		case release:
 			return s.release(operation.grant)
 		default:
-			return s.keeps(operation.(promised)), s
+			return s.keepsGuarantee(operation.(promised)), s
 		}
 	},
 	Equal: func(one, other any) bool {
@@ -118,7 +118,7 @@ func (s lockState) release(g grant) (bool, lockState) {
 	return true, s
 }
 
-func (s lockState) keeps(p promised) bool {
+func (s lockState) keepsGuarantee(p promised) bool {
 	for _, r := range s.readers {
 		if p.isExclusive && r.token > p.Token {
 			return false

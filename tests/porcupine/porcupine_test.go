@@ -60,7 +60,7 @@ func held(limit, weight, token, slot, from, until int) string {
 		`"called":%d,"returned":%d,"until":%d}}`+"\n", limit, weight, token, slot, from-1, from, until)
 }
 
-func TestEachRuleAcceptsOneHistoryAndRefusesItsNeighbour(t *testing.T) {
+func TestEachRuleAcceptsAValidHistoryAndRejectsANearMiss(t *testing.T) {
 	const x, s = "exclusive", "shared"
 	first := guard(1, x, 5, 10, 20)
 	promise := func(until int, dropped string) string {
@@ -154,7 +154,7 @@ func randomHistory(random *rand.Rand, uses, moved int) string {
 	return text.String()
 }
 
-func TestSmallWindowsGiveTheVerdictOfTheWholeHistory(t *testing.T) {
+func TestSmallWindowsGiveTheSameVerdictAsTheWholeHistory(t *testing.T) {
 	verdicts := map[porcupine.CheckResult]int{}
 	for seed := range uint64(200) {
 		random := rand.New(rand.NewPCG(seed, 0))
@@ -195,7 +195,7 @@ func TestRecordedRounds(t *testing.T) {
 }
 
 // tests/suites/linearizability/transfers.rs records these histories of the lock table.
-func TestTheInjectedBugsOfTransfersAndClaimsAreRefused(t *testing.T) {
+func TestInjectedTransferAndClaimBugsAreDetected(t *testing.T) {
 	expect(t, linearizable, "linearizable", "testdata/transfers.jsonl")
 	for _, bug := range []string{"transfer-frees", "claims-twice", "claim-ignores-secret"} {
 		expect(t, violation, "not linearizable", "testdata/"+bug+".jsonl")
@@ -203,7 +203,7 @@ func TestTheInjectedBugsOfTransfersAndClaimsAreRefused(t *testing.T) {
 }
 
 // The Go client gets the injected bug "upgrades-beside-others": it uses a shared grant for an exclusive guard.
-func TestACampaignWithAnInjectedBugIsRefused(t *testing.T) {
+func TestACampaignWithAnInjectedBugFails(t *testing.T) {
 	programs := os.Getenv("LOCK_BIN")
 	if programs == "" {
 		t.Skip("LOCK_BIN does not name the directory of the binary campaign; use tests/run porcupine")

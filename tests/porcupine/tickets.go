@@ -53,6 +53,6 @@ func (h *history) applyTickets() {
 
 // mayClaim reports whether the guard's grant directly follows the sender's, and its ticket was claimed only once.
 func (s lockState) mayClaim(a acquire) bool {
-	isNext := s.writer == a.grant || s.keeps(promised{grant{Token: a.from}, true})
+	isNext := s.writer == a.grant || s.keepsGuarantee(promised{grant{Token: a.from}, true})
 	return a.claims == 1 && a.Token > a.from && isNext
 }

@@ -59,7 +59,7 @@ def kill_primary(cluster: LockCluster) -> bool:
 
 # Its duration grows with --locks, and each of its waits has a deadline.
 @pytest.mark.timeout(0)
-def test_locks_pass_under_kills_and_double_deliveries(
+def test_locks_are_transferred_despite_kills_and_duplicate_deliveries(
     pytestconfig: pytest.Config,
     cluster: LockCluster,
     client: Client,

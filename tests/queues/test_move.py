@@ -90,7 +90,7 @@ def start_workers(processes: Processes, old: str, new: str) -> dict[str, list[st
     return commands
 
 
-def kill_in_block(processes: Processes, name: str, command: list[str]) -> None:
+def kill_in_section(processes: Processes, name: str, command: list[str]) -> None:
     """Returns once the other new worker has done more work."""
     Path(f"kill-{name}").touch()
     until(f"{name} dies", lambda: processes.running[name].poll() is not None)
@@ -116,7 +116,7 @@ def test_old_and_new_workers_never_overlap(
     assert old != new
     commands = start_workers(processes, old, new)
     for name in ["new", "old", "new", "new"]:
-        kill_in_block(processes, name, commands[name])
+        kill_in_section(processes, name, commands[name])
     assert not events("overlap")
 
 
@@ -128,7 +128,7 @@ def test_the_opposite_order_lets_two_workers_in(
     commands = start_workers(processes, old, wrong.replace("timeout=2", "timeout=1"))
 
     def overlaps() -> object:
-        kill_in_block(processes, "new", commands["new"])
+        kill_in_section(processes, "new", commands["new"])
         return events("overlap")
 
     until("two workers overlap", overlaps)

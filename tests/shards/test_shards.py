@@ -136,7 +136,7 @@ def test_three_workers_have_four_shards_each_and_two_have_six(crew: Crew, langua
 
 
 @pytest.mark.parametrize("crew", [1000], indirect=True)
-def test_only_the_shards_of_a_worker_that_comes_or_goes_move(crew: Crew, members: Members) -> None:
+def test_only_the_shards_of_a_worker_that_joins_or_leaves_move(crew: Crew, members: Members) -> None:
     crew.start(*["python", "go"] * 9, "python")
     starts = crew.settle()
     crew.start("go")

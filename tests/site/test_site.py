@@ -70,7 +70,7 @@ def page(browser: Browser) -> Iterator[Page]:
         ("what happens to my app if the lock server goes down", r"guides/outages", "outage"),
     ],
 )
-def test_a_search_opens_a_right_page(page: Page, query: str, right_page: str, text: str) -> None:
+def test_a_search_opens_a_relevant_page(page: Page, query: str, right_page: str, text: str) -> None:
     page.click("#mdbook-search-toggle")
     page.fill("#mdbook-searchbar", query)
     expect(page.locator("#mdbook-searchresults-header")).to_contain_text(query)
@@ -124,7 +124,7 @@ def test_prose_in_a_table_has_room_for_several_words(page: Page, name: str, widt
     assert page.locator("td").first.evaluate("cell => cell.clientWidth") >= 140
 
 
-def test_wide_tables_and_pictures_fit_a_dark_phone(page: Page) -> None:
+def test_wide_tables_and_images_fit_a_phone_in_dark_mode(page: Page) -> None:
     page.set_viewport_size({"width": 390, "height": 844})
     page.emulate_media(color_scheme="dark")
     for name in ("index", "docs/reference/metrics", "docs/reference/commands/lockctl"):

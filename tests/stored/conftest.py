@@ -25,7 +25,7 @@ def pytest_configure(config: pytest.Config) -> None:
 @pytest.fixture
 def network() -> None:
     """For fixtures that contain TCP addresses."""
-    workers.need_namespaces()
+    workers.require_namespaces()
     host.enable_loopback()
 
 
@@ -39,9 +39,9 @@ def copy_of() -> Iterator[Callable[..., Cluster]]:
         def copy(name: str, size: int | None = None, durability: str = "nvm") -> Cluster:
             unpack(name, directory)
             if memories := list(directory.glob("memory-?")):
-                workers.need_namespaces()
+                workers.require_namespaces()
                 durability = "ring"
-                stack.enter_context(host.boot_of_fixtures(directory))
+                stack.enter_context(host.fixture_boot_id(directory))
                 for memory in memories:
                     stack.enter_context(host.in_memory(memory))
             cluster = Cluster(directory, builds.PROGRAMS, size or len(list(directory.glob("data-?"))) or 1, durability)

@@ -19,7 +19,7 @@ def mounted(target: Path, *source: str) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def boot_of_fixtures(directory: Path) -> Iterator[None]:
+def fixture_boot_id(directory: Path) -> Iterator[None]:
     """Sets the boot id under which all fixtures were written, as a member ignores shared memory from another boot."""
     file = directory / "boot-id"
     file.write_text("11111111-2222-4333-8444-555555555555\n")

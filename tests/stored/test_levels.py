@@ -16,7 +16,7 @@ CLOCK_TOKEN_MIN = 10**15
 
 
 @pytest.mark.parametrize("name", STORES)
-def test_a_store_rises_to_level_10_with_its_kind_of_tokens(copy_of: Callable[..., Cluster], name: str) -> None:
+def test_a_store_upgrades_to_level_10_and_keeps_its_token_kind(copy_of: Callable[..., Cluster], name: str) -> None:
     cluster = copy_of(name)
     cluster.serve()
     tokens = [json.loads(cluster.lockctl("reserve", "new/reserved", "--as=ann", "--forever", "--json"))["token"]]

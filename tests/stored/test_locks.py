@@ -152,7 +152,7 @@ def test_a_restored_member_continues_to_wait_for_the_others(copy_of: Copy) -> No
     assert next_token(cluster, "new") > recorded(cluster)["marks"][0]["token"]
 
 
-def test_members_that_lost_their_logs_in_epoch_ss_create_no_new_cluster(copy_of: Copy) -> None:
+def test_members_that_lost_their_logs_in_epoch_ss_do_not_create_a_new_cluster(copy_of: Copy) -> None:
     cluster = copy_of("0.1.0-epoch", durability="epoch-ss")
     assert "control record 2" in formats_in(cluster.directory)
     cluster.start()
@@ -166,7 +166,7 @@ def test_members_that_lost_their_logs_in_epoch_ss_create_no_new_cluster(copy_of:
 
 
 @pytest.mark.parametrize(("name", "member"), [("0.1.5-diverged", 1), ("0.1.8-replaced", 3)])
-def test_a_member_that_was_stopped_for_good_stays_stopped(copy_of: Copy, name: str, member: int) -> None:
+def test_a_permanently_stopped_member_stays_stopped(copy_of: Copy, name: str, member: int) -> None:
     cluster = copy_of(name, size=3)
     reason = (cluster.data(member) / name.partition("-")[2]).read_text().splitlines()[0]
     cluster.start([member])

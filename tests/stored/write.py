@@ -105,7 +105,7 @@ def use_counter_tokens(_: Writer, cluster: Cluster) -> None:
     cluster.server_variables["LOCK_SERVER_TOKENS"] = "counter"
 
 
-def have_outage(cluster: Cluster) -> None:
+def cause_outage(cluster: Cluster) -> None:
     cluster.kill()
     time.sleep(2)
     cluster.serve()
@@ -292,7 +292,7 @@ RECIPES: dict[str, Callable[[Writer], None]] = {
     "0.1.3-bucket": files_in_bucket,
     "0.1.4-tickets": partial(locks, prepare=use_large_pages),
     "0.1.4-counter": partial(locks, prepare=use_counter_tokens),
-    "0.1.5-outage": partial(locks, disturb=have_outage),
+    "0.1.5-outage": partial(locks, disturb=cause_outage),
     "0.1.5-diverged": diverged,
     "0.1.5-setup": setup,
     "0.1.6-identities": partial(locks, prepare=use_tls),
@@ -323,7 +323,7 @@ def writer_on_neutral_host(programs: Path) -> Iterator[Writer]:
     host.enable_loopback()
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        stack.enter_context(host.boot_of_fixtures(directory))
+        stack.enter_context(host.fixture_boot_id(directory))
         yield Writer(programs, directory, stack)
 
 

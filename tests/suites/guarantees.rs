@@ -65,7 +65,7 @@ fn every_guarantee_names_existing_tests() {
 
 /// Lower-case words with at least four underscores are test names or metrics.
 #[test]
-fn every_test_that_a_page_names_exists() {
+fn every_test_mentioned_in_the_docs_exists() {
     let is_test_name = |word: &&str| {
         word.matches('_').count() >= 4
             && word.chars().all(|letter| matches!(letter, 'a'..='z' | '0'..='9' | '_'))
@@ -90,20 +90,20 @@ fn anchor(heading: &str) -> String {
 }
 
 /// Whether the file exists, and has this anchor unless that is empty.
-fn leads_somewhere(file: &Path, heading: &str) -> bool {
+fn link_target_exists(file: &Path, heading: &str) -> bool {
     let has_heading = |text: String| text.lines().any(|line| line.starts_with('#') && anchor(line) == heading);
     if heading.is_empty() { file.exists() } else { fs::read_to_string(file).is_ok_and(has_heading) }
 }
 
 #[test]
-fn every_link_of_a_page_leads_to_a_file_and_a_heading() {
+fn every_docs_link_points_to_an_existing_file_and_heading() {
     let mut links = 0;
     each_file(&root(), ".md", &mut |page, text| {
         let targets = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
         for target in targets.filter(|target| !target.contains("://")) {
             let (file, heading) = target.split_once('#').unwrap_or((target, ""));
             let file = if file.is_empty() { page.to_path_buf() } else { page.with_file_name(file) };
-            assert!(leads_somewhere(&file, heading), "{}: the link {target} is broken", page.display());
+            assert!(link_target_exists(&file, heading), "{}: the link {target} is broken", page.display());
             links += 1;
         }
     });
@@ -112,7 +112,7 @@ fn every_link_of_a_page_leads_to_a_file_and_a_heading() {
 
 /// Messages, help texts, alerts and comments name pages by their path in the checkout.
 #[test]
-fn every_page_that_a_program_or_script_names_exists() {
+fn every_page_mentioned_in_a_program_or_script_exists() {
     let mut named = 0;
     for ending in [".rs", ".py", ".js", ".ts", ".go", ".java", ".yaml", ".json", ".service", ".example"] {
         each_file(&root(), ending, &mut |path, text| {
@@ -122,7 +122,7 @@ fn every_page_that_a_program_or_script_names_exists() {
                 let link = link.trim_end_matches('.');
                 let (file, heading) = link.split_once('#').unwrap_or((link, ""));
                 if file.ends_with(".md") {
-                    assert!(leads_somewhere(&root().join(file), heading), "{} names {link}", path.display());
+                    assert!(link_target_exists(&root().join(file), heading), "{} names {link}", path.display());
                     named += 1;
                 }
             }
@@ -142,7 +142,7 @@ fn the_index_links_to_every_page() {
 }
 
 #[test]
-fn every_source_file_that_a_page_names_exists() {
+fn every_source_file_mentioned_in_the_docs_exists() {
     const DIRECTORIES: &[&str] = &[
         "crates/",
         "nvm-log/",

@@ -83,7 +83,7 @@ fn the_lock_tester_finds_nothing_in_a_healthy_cluster() {
 }
 
 #[test]
-fn the_oracle_finds_two_clusters_that_grant_the_same_lock() {
+fn the_oracle_detects_two_clusters_granting_the_same_lock() {
     // This is what a split brain would look like: each half grants the lock without knowing about the other.
     run_test(async {
         use lock_client::{LockClient, Mode};

@@ -264,7 +264,7 @@ fn in_cycles(mut imports: BTreeMap<String, BTreeSet<String>>) -> Vec<String> {
 }
 
 #[test]
-fn the_files_of_the_clients_form_no_import_cycle() {
+fn client_modules_have_no_import_cycles() {
     for (directory, prefix, low, high) in [
         ("lock-client/src/shell", "crate::shell", "shared", "clerk"),
         ("clients/python/src", "crate", "holds", "release"),

@@ -24,11 +24,11 @@ const INDEX_SEEDS: std::ops::RangeInclusive<u64> = 41..=400;
 /// For each injected bug, the seed that caught it when the list was written. The search starts there.
 const INJECTED_BUG_SEEDS: &str = include_str!("injected-bug-seeds.txt");
 
-fn expect_whole(seed: u64) -> Outcome {
-    expect_whole_with(seed, Options::default())
+fn expect_pass(seed: u64) -> Outcome {
+    expect_pass_with(seed, Options::default())
 }
 
-fn expect_whole_with(seed: u64, options: Options) -> Outcome {
+fn expect_pass_with(seed: u64, options: Options) -> Outcome {
     let outcome = run(seed, &options);
     assert!(outcome.failure.is_none(), "seed {seed}: {}", report(&outcome, &options));
     outcome
@@ -36,12 +36,12 @@ fn expect_whole_with(seed: u64, options: Options) -> Outcome {
 
 #[test]
 fn l26_a_watcher_that_returns_to_a_deposed_primary_gets_a_correct_state() {
-    expect_whole(586_256_034_029);
+    expect_pass(586_256_034_029);
 }
 
 #[test]
-fn l45_a_set_that_knows_only_a_part_of_its_grant_may_say_that_it_is_in_use() {
-    expect_whole(586_256_034_048);
+fn l45_a_lock_set_that_knows_only_part_of_its_grant_may_report_that_it_is_in_use() {
+    expect_pass(586_256_034_048);
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn each_op_has_a_workload() {
     let options = Options { workload: Some(Workload::Locks), ..Options::default() };
     let mut counters = Counters::default();
     for seed in OP_SEEDS.into_iter().chain(1..=200) {
-        counters.merge(&expect_whole_with(seed, options.clone()).counters);
+        counters.merge(&expect_pass_with(seed, options.clone()).counters);
         if counters.missed_ops().is_empty() {
             return;
         }
@@ -68,7 +68,7 @@ fn a_fixed_set_of_seeds_violates_no_invariant_and_reaches_every_rare_branch() {
         if runs >= listed.len() as u64 && counters.missed().is_empty() {
             break;
         }
-        counters.merge(&expect_whole(seed).counters);
+        counters.merge(&expect_pass(seed).counters);
         runs += 1;
     }
     assert_eq!(counters.missed(), Vec::<&str>::new(), "branches that no run reached");
@@ -84,7 +84,7 @@ fn expect_branches(seeds: std::ops::RangeInclusive<u64>, options: &Options, name
         if seed - first >= short_or_long(1, 12) && names.iter().all(|name| counters.get(name) > 0) {
             return;
         }
-        counters.merge(&expect_whole_with(seed, options.clone()).counters);
+        counters.merge(&expect_pass_with(seed, options.clone()).counters);
     }
     let missed: Vec<&&str> = names.iter().filter(|name| counters.get(name) == 0).collect();
     assert!(missed.is_empty(), "{options:?}: no run reached {missed:?}");
@@ -93,12 +93,12 @@ fn expect_branches(seeds: std::ops::RangeInclusive<u64>, options: &Options, name
 #[test]
 fn the_first_seeds_violate_no_invariant() {
     for seed in 1..=short_or_long(2, 60) {
-        expect_whole(seed);
+        expect_pass(seed);
     }
 }
 
 #[test]
-fn the_same_seed_is_the_same_run() {
+fn the_same_seed_produces_the_same_run() {
     let seeds = 1..=short_or_long(2, 6);
     for seed in seeds.clone() {
         let one = run(seed, &Options::default());
@@ -157,23 +157,23 @@ fn members_that_start_from_the_index_survive_damage_and_full_logs() {
 /// Expects the cluster to recover from the scenario through this branch.
 fn expect_scenario(scenario: Scenario, branch: &str) {
     let options = Options { scenario: Some(scenario), ..Options::default() };
-    let counters = expect_whole_with(1, options).counters;
+    let counters = expect_pass_with(1, options).counters;
     assert_eq!([branch, "incarnations lost", "healed runs"].map(|name| counters.get(name)), [1, 1, 1]);
 }
 
 #[test]
-fn s10_a_member_that_has_lost_a_noted_flush_waits_for_a_majority() {
+fn s10_a_member_that_lost_a_recorded_flush_waits_for_a_majority() {
     expect_scenario(Scenario::DamagedTail, "damaged stores given up");
 }
 
 #[test]
-fn the_loss_of_a_flush_and_of_each_proof_is_reported_as_beyond_the_guarantees() {
+fn losing_a_flush_and_all_proof_of_it_is_reported_as_outside_the_guarantees() {
     let options = Options { scenario: Some(Scenario::UnprovenTail), ..Options::default() };
-    assert!(expect_whole_with(1, options).excluded_loss.is_some());
+    assert!(expect_pass_with(1, options).excluded_loss.is_some());
 }
 
 #[test]
-fn s14_two_crashed_hosts_that_reach_the_third_late_serve_again() {
+fn s14_two_crashed_hosts_recover_even_if_they_reach_the_third_late() {
     expect_scenario(Scenario::LateMirror, "members restored by their guard");
 }
 
@@ -181,7 +181,7 @@ fn s14_two_crashed_hosts_that_reach_the_third_late_serve_again() {
 fn during_short_pauses_the_views_settle_and_holders_keep_their_locks() {
     let options = Options { scenario: Some(Scenario::ShortPauses), ..Options::default() };
     for seed in 1..=short_or_long(6, 120) {
-        let counters = expect_whole_with(seed, options.clone()).counters;
+        let counters = expect_pass_with(seed, options.clone()).counters;
         assert!(counters.get("short pauses") >= 10, "seed {seed} has too few pauses");
     }
 }
@@ -195,31 +195,31 @@ fn an_election_timeout_that_never_rises_is_caught() {
 }
 
 #[test]
-fn l40_users_pass_locks_under_faults_and_no_ticket_works_twice() {
+fn l40_users_transfer_locks_under_faults_and_no_ticket_works_twice() {
     let options = Options { workload: Some(Workload::Locks), ..Options::default() };
     // Every fifth seed has transfers.
     let seeds = (44..).step_by(5).take(short_or_long(3, 20));
-    let guards = seeds.map(|seed| expect_whole_with(seed, options.clone()).counters.get("guards from tickets"));
+    let guards = seeds.map(|seed| expect_pass_with(seed, options.clone()).counters.get("guards from tickets"));
     assert!(guards.sum::<u64>() > 0);
 }
 
 #[test]
-fn l41_to_l43_reservations_last_for_their_terms_and_get_their_borrowed_locks_back() {
+fn l41_to_l43_reservations_last_their_full_duration_and_get_their_borrowed_locks_back() {
     let options = Options { workload: Some(Workload::Locks), ..Options::default() };
     let mut counters = Counters::default();
     // Every seventh seed has reservations.
     for seed in (525..).step_by(7).take(short_or_long(3, 40)) {
-        counters.merge(&expect_whole_with(seed, options.clone()).counters);
+        counters.merge(&expect_pass_with(seed, options.clone()).counters);
     }
     assert!(counters.get("reservations expired") > 0 && counters.get("reserved locks returned by a release") > 0);
 }
 
 #[test]
-fn c14_suspended_guards_are_valid_again_only_if_their_grants_have_never_ended() {
+fn c14_suspended_guards_become_valid_again_only_if_their_grants_never_ended() {
     let options = Options { workload: Some(Workload::Locks), ..Options::default() };
     // Every third seed has grace periods.
     let seeds = (143..).step_by(3).take(short_or_long(2, 30));
-    let runs = seeds.map(|seed| expect_whole_with(seed, options.clone()).counters);
+    let runs = seeds.map(|seed| expect_pass_with(seed, options.clone()).counters);
     assert!(runs.map(|counters| counters.get("suspended guards valid again")).sum::<u64>() > 0);
 }
 
@@ -232,7 +232,7 @@ fn l32_clients_open_spare_connections_and_survive_late_answers_on_them() {
 #[test]
 fn many_clients_leave_a_hung_primary_for_the_next_one_and_keep_their_leases() {
     let clients = short_or_long(50, 1_000);
-    let counters = expect_whole_with(1, Options { hung_primary: Some(clients), ..Options::default() }).counters;
+    let counters = expect_pass_with(1, Options { hung_primary: Some(clients), ..Options::default() }).counters;
     assert_eq!(["hung primaries", "leases suspended", "sessions lost"].map(|name| counters.get(name)), [1, 0, 0]);
     // A client that only uses cached locks notices nothing until its next keep-alive.
     let left = counters.get("silent primaries left for a later view");
@@ -243,7 +243,7 @@ fn many_clients_leave_a_hung_primary_for_the_next_one_and_keep_their_leases() {
 fn l32_the_clients_of_a_failed_primary_do_not_overrun_the_next_one() {
     let clients = short_or_long(50, 300);
     let options = Options { hung_primary: Some(clients), storm: true, ..Options::default() };
-    let counters = expect_whole_with(1, options.clone()).counters;
+    let counters = expect_pass_with(1, options.clone()).counters;
     assert_eq!(["leases suspended", "sessions lost"].map(|name| counters.get(name)), [0, 0]);
     assert!(counters.get("connections in a storm") >= clients as u64);
     let failure = run(1, &Options { mutant: Some("stampedes".to_owned()), ..options }).failure;

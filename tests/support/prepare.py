@@ -36,7 +36,7 @@ def copy_programs(source: Path, copies: Path) -> None:
         subprocess.run([CHECKOUT / "tests/scripts/copy-package", "python", copies, copies / "python"], check=True)
 
 
-def remove_copies_of_earlier_runs(own: Path) -> None:
+def remove_stale_copies(own: Path) -> None:
     for copies in own.parent.glob("run-*"):
         if copies == own or not Path("/proc", copies.name.removeprefix("run-")).exists():
             shutil.rmtree(copies, ignore_errors=True)
@@ -46,7 +46,7 @@ def prepare() -> None:
     target = CHECKOUT / os.environ.get("CARGO_TARGET_DIR", "target")
     copies = target / "pytest" / f"run-{os.getpid()}"
     programs = build_programs()
-    remove_copies_of_earlier_runs(copies)
+    remove_stale_copies(copies)
     copy_programs(programs, copies)
 
     os.environ["CARGO_TARGET_DIR"] = str(target)

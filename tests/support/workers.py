@@ -16,7 +16,7 @@ import pytest
 UNSHARE = ["unshare", "--map-root-user", "--mount-proc", "--net", "--pid", "--fork", "--kill-child"]
 
 
-def starts_tests(config: pytest.Config) -> bool:
+def will_run_tests(config: pytest.Config) -> bool:
     """Whether this is the main process, and its command line does more than list tests or options."""
     is_worker = "PYTEST_XDIST_WORKER" in os.environ
     return not (is_worker or config.option.collectonly or config.option.help)
@@ -30,7 +30,7 @@ def use_workers(config: pytest.Config, count: int, wrapper: list[str]) -> None:
 
 def use_namespaces(config: pytest.Config) -> None:
     """Runs all tests in one worker with namespaces, if the machine allows that. Call it in `pytest_configure`."""
-    if starts_tests(config) and shutil.which("unshare") and subprocess.run([*UNSHARE, "true"]).returncode == 0:
+    if will_run_tests(config) and shutil.which("unshare") and subprocess.run([*UNSHARE, "true"]).returncode == 0:
         use_workers(config, 1, UNSHARE)
 
 
@@ -39,6 +39,6 @@ def has_namespaces() -> bool:
     return os.getpid() == 1 and "PYTEST_XDIST_WORKER" in os.environ
 
 
-def need_namespaces() -> None:
+def require_namespaces() -> None:
     if not has_namespaces():
         pytest.skip("no unshare, or no right to create namespaces")

@@ -150,7 +150,7 @@ def test_the_status_reports_a_deleted_data_directory(members: LockCluster) -> No
     await_shown("operate/members", "## A data directory was deleted", status)
 
 
-def test_init_names_the_member_that_does_not_run(members: LockCluster, tmp_path: Path) -> None:
+def test_init_names_the_member_that_is_not_running(members: LockCluster, tmp_path: Path) -> None:
     def first_report() -> str:
         with subprocess.Popen(command, env=VARIABLES, stderr=subprocess.PIPE, text=True) as process:
             line = process.stderr.readline()

@@ -33,7 +33,7 @@ def test_the_page_shows_the_real_output(page: str, tmp_path: Path) -> None:
         pytest.fail("\n".join(found), pytrace=False)
 
 
-def test_a_wrong_output_a_wrong_status_and_a_silent_failure_are_found(tmp_path: Path) -> None:
+def test_wrong_output_wrong_status_and_silent_failure_are_detected(tmp_path: Path) -> None:
     sample = """
         $ lockctl run a -- ./right.sh
         [output of ./right.sh]
@@ -56,7 +56,7 @@ def test_numbers_and_widths_may_differ_but_words_and_lines_may_not() -> None:
     assert not matches(shown, "")
 
 
-def test_the_output_must_have_all_lines_of_a_text_block_in_order() -> None:
+def test_the_output_must_contain_all_lines_of_a_text_block_in_order() -> None:
     place = ("operate/members", "members remove 4")
     first, second = block_after(*place).splitlines(keepends=True)
     assert_shown(*place, f"{first}another line\n{second}")

@@ -66,7 +66,7 @@ def test_a_script_runs_under_the_lock_of_its_caller(tmp_path: Path) -> None:
     assert run(sample("exec lockctl"), tmp_path, "lockctl", "run", "deploy", "--") == (3, ARGUMENTS)
 
 
-def test_a_script_takes_the_lock_although_it_inherits_the_variables_of_an_ended_run(tmp_path: Path) -> None:
+def test_a_script_takes_the_lock_even_if_it_inherits_variables_from_a_finished_run(tmp_path: Path) -> None:
     inherit = 'eval "$(lockctl run deploy -- sh -c "export -p")"; exec "$@"'
     assert run(sample("exec lockctl"), tmp_path, "sh", "-c", inherit, "sh") == (3, ARGUMENTS)
 

@@ -53,7 +53,7 @@ def count_of(program: subprocess.Popen[str]) -> int:
 # The first run builds the library.
 @pytest.mark.timeout(2400)
 @pytest.mark.parametrize("language", LANGUAGES)
-def test_copies_count_in_turn_and_a_stale_token_is_refused(language: str) -> None:
+def test_counter_processes_take_turns_and_a_stale_token_is_rejected(language: str) -> None:
     command = command_of(language)
     parts = command.split(" && ")
     directory, again = ROOT / parts[0].removeprefix("cd "), parts[-1]

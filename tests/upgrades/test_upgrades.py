@@ -132,7 +132,7 @@ def test_a_new_cluster_can_be_rolled_back(old: Version, new: Version) -> None:
         upgrade.roll_back()
 
 
-def test_the_versions_exchange_snapshots(old: Version, new: Version) -> None:
+def test_old_and_new_versions_can_exchange_snapshots(old: Version, new: Version) -> None:
     with under_load(old, new, old) as upgrade:
         say("  the previous version sends a snapshot to the new one")
         upgrade.replace_disk(1, new)

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use plumeria_bench::scale_bench::{
-    CrowdFlags, Library, ManyClients, Outcome, Row, Scale, goal_table, run_cold, run_crowd_process, run_many_clients,
-    run_rush, run_scale, run_tls, table,
+    CrowdFlags, Library, ManyClients, Outcome, Row, Scale, goal_table, run_cold_failovers, run_connection_storm,
+    run_crowd_process, run_many_clients, run_scale, run_tls, table,
 };
 use plumeria_tests::lab::{Failure, last_words};
 use plumeria_tests::program;
@@ -123,7 +123,7 @@ fn run(arguments: &Arguments) -> Result<(), String> {
         (Case::Clients, ManyClients::own_connections(clients(15_000))),
         (Case::Shared, ManyClients::shared_connections(clients(100_000))),
         (Case::Limit, ManyClients::beyond_limit(clients(10_000))),
-        (Case::Thousand, ManyClients::quick_fail_over(clients(1000))),
+        (Case::Thousand, ManyClients::quick_failover(clients(1000))),
     ];
     for (_, case) in many.iter().filter(|(case, _)| arguments.includes(*case)) {
         let case = case.clone().times(arguments.kills).library(arguments.library).idle(arguments.idle);
@@ -135,10 +135,10 @@ fn run(arguments: &Arguments) -> Result<(), String> {
         runtime.block_on(run_tls(&scale, library, count, &mut report)).map_err(explained)?;
     }
     if arguments.includes(Case::Cold) {
-        runtime.block_on(run_cold(&scale, library, count, &mut report)).map_err(explained)?;
+        runtime.block_on(run_cold_failovers(&scale, library, count, &mut report)).map_err(explained)?;
     }
     if arguments.includes(Case::Rush) {
-        runtime.block_on(run_rush(&scale, library, count, &mut report)).map_err(explained)?;
+        runtime.block_on(run_connection_storm(&scale, library, count, &mut report)).map_err(explained)?;
     }
     if !outcomes.is_empty() {
         println!("{}", goal_table(&machine, &load, &outcomes));

@@ -13,7 +13,7 @@ use plumeria_tests::lab::{Checked, Cluster, Failure, wrong};
 use plumeria_tests::program;
 
 /// Clients of one process. Each needs a descriptor for every member, and a process may have 20,000 on small systems.
-const CONNECTIONS_EACH: u64 = 5000;
+const CONNECTIONS_PER_PROCESS: u64 = 5000;
 
 /// An implementation of the client. Python and Node use the one in Rust.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -108,7 +108,7 @@ struct Process {
 impl Crowd {
     /// Opens the sessions, each with one lock. The running program must have the subcommand `crowd`.
     pub(super) async fn open(cluster: &Cluster, clients: Clients) -> Checked<(Crowd, Tally)> {
-        let count = clients.connections.div_ceil(CONNECTIONS_EACH);
+        let count = clients.connections.div_ceil(CONNECTIONS_PER_PROCESS);
         let mut crowd = Crowd(Vec::new());
         for number in 0..count {
             let connections = (clients.connections + number) / count;

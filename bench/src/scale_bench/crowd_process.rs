@@ -19,9 +19,9 @@ use plumeria_tests::lab::client_tls;
 use plumeria_tests::program;
 
 /// Timeout of a connect and of an acquire.
-const ANSWER_MAX: Duration = Duration::from_secs(120);
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Sessions that are opened at a time on one connection.
-const OPENING: usize = 8;
+const CONCURRENT_OPENS: usize = 8;
 
 /// Settings of one process.
 #[derive(Clone, Debug, Args)]
@@ -108,7 +108,7 @@ pub fn run_crowd_process(flags: &CrowdFlags) -> Result<(), String> {
     let runtime = program::runtime()?;
     let clerks = ClerkThread::start().map_err(|error| error.to_string())?;
     let builder = on_thread(LockClient::builder(&flags.endpoints).name("crowd"), &clerks);
-    let mut builder = builder.lease(Duration::from_millis(flags.lease_ms)).connect_timeout(ANSWER_MAX);
+    let mut builder = builder.lease(Duration::from_millis(flags.lease_ms)).connect_timeout(CALL_TIMEOUT);
     if let Some(dir) = &flags.certificates {
         builder = builder.tls(client_tls(dir).map_err(|failure| failure.to_string())?);
     }
@@ -138,7 +138,7 @@ async fn open_connection(flags: &CrowdFlags, builder: &Builder, number: u32) -> 
     let mut opened = Vec::new();
     if let Some(Holder { client, .. }) = &first.0 {
         let others = (1..flags.sessions_each).map(|_| Holder::open(flags, builder.clone().share_connection(client)));
-        opened = stream::iter(others).buffer_unordered(OPENING).collect().await;
+        opened = stream::iter(others).buffer_unordered(CONCURRENT_OPENS).collect().await;
     }
     opened.push(first);
     opened
@@ -170,7 +170,7 @@ impl Holder {
 
 async fn acquire(client: &LockClient, prefix: &str) -> Result<LockGuard, String> {
     let name = format!("{prefix}/{}", client.session());
-    client.acquire_timeout(name, Mode::Exclusive, ANSWER_MAX).await.map_err(|error| error.to_string())
+    client.acquire_timeout(name, Mode::Exclusive, CALL_TIMEOUT).await.map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_unclear_failure_is_the_example_in_any_order() {
+    fn a_tally_prefers_a_non_limit_failure_as_its_example_in_any_order() {
         let tally = |why: &str| Tally::of::<()>(&Err(why.to_owned()), Duration::ZERO);
         for order in [["at its limit", "reset", "at its limit"], ["reset", "at its limit", "at its limit"]] {
             let sum = order.map(tally).into_iter().fold(Tally::of(&Ok(()), Duration::ZERO), Tally::add);

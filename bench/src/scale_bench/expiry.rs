@@ -18,19 +18,19 @@ const NUMBER: u64 = 9999;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Maximum time from the session's last renewal until its last lock is free.
 const EXPIRY_MAX: Duration = Duration::from_secs(120);
-const CALL_MAX: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) async fn expiry(scale: &Scale, cluster: &Cluster, primary: u64) -> Checked<Vec<Row>> {
     let doomed = session(&cluster.endpoints(), "doomed".into(), LEASE).await?;
     take(&doomed, NUMBER, scale.doomed_locks).await?;
     let primary = dial(&cluster.endpoint(primary)).await?;
     let probe = Probe::start(&cluster.endpoints())?;
-    let before = look(&primary).await?;
+    let before = read_activity(&primary).await?;
     doomed.abandon();
     let deadline = Instant::now() + EXPIRY_MAX;
     let mut begun = None;
     let (took, mark) = loop {
-        let now = look(&primary).await?;
+        let now = read_activity(&primary).await?;
         if now.expired > before.expired && begun.is_none() {
             // Include the acquire that is in flight.
             begun = Some((Instant::now(), probe.mark().saturating_sub(1)));
@@ -57,7 +57,7 @@ async fn dial(endpoint: &str) -> Checked<LockServiceClient> {
     let failed = |error: String| Failure::Wrong(format!("{endpoint}: {error}"));
     let address = endpoint.parse().map_err(|error: wire::EndpointError| failed(error.to_string()))?;
     let hello = Hello { role: Role::Client, cluster: 0, sender: 0, secret: 0 };
-    let dialled = wire::dial(None, &address, &hello, CALL_MAX).await;
+    let dialled = wire::dial(None, &address, &hello, CALL_TIMEOUT).await;
     let (connection, _, _) = dialled.map_err(|error| failed(error.to_string()))?;
     Ok(LockServiceClient::new(tarpc::client::Config::default(), wire::transport(connection)).spawn())
 }
@@ -72,8 +72,8 @@ async fn are_free(primary: &LockServiceClient) -> Checked<bool> {
 }
 
 /// Reads the number of locks and sessions, retrying if the primary is too busy.
-async fn look(primary: &LockServiceClient) -> Checked<Activity> {
-    let deadline = Instant::now() + CALL_MAX;
+async fn read_activity(primary: &LockServiceClient) -> Checked<Activity> {
+    let deadline = Instant::now() + CALL_TIMEOUT;
     loop {
         match primary.activity(tarpc::context::current()).await {
             Ok(Some(activity)) => return Ok(activity),
@@ -85,6 +85,6 @@ async fn look(primary: &LockServiceClient) -> Checked<Activity> {
 }
 
 /// Number of sessions and locks that this member reports.
-pub(super) async fn holdings(cluster: &Cluster, id: u64) -> Checked<Activity> {
-    look(&dial(&cluster.endpoint(id)).await?).await
+pub(super) async fn member_activity(cluster: &Cluster, id: u64) -> Checked<Activity> {
+    read_activity(&dial(&cluster.endpoint(id)).await?).await
 }

@@ -14,7 +14,7 @@ use tokio::time::sleep;
 
 use super::crowd::{Clients, Crowd, Library};
 use super::crowd_process::{Order, Tally};
-use super::outage::{Change, HANG_MIN, anywhere};
+use super::outage::{Change, HANG_MIN, any_primary};
 use super::probe::{Latencies, ms};
 use super::run::{Scale, start};
 use super::table::Outcome;
@@ -22,9 +22,9 @@ use super::usage::{Idle, memory_bytes};
 use plumeria_tests::lab::{Checked, Cluster};
 
 /// Sessions per shared connection.
-const SESSIONS_EACH: u64 = 1000;
+const SESSIONS_PER_CONNECTION: u64 = 1000;
 /// Maximum duration of a CPU measurement. With the default lease, each session is renewed twice in this time.
-const WATCH_MAX: Duration = Duration::from_secs(6);
+const CPU_SAMPLE_MAX: Duration = Duration::from_secs(6);
 const IDLE_SHARE_MAX: f64 = 0.5;
 const IDLE_BYTES_MAX: u64 = 1 << 30;
 
@@ -60,7 +60,7 @@ impl ManyClients {
 
     /// The same failures with a thousand sessions on each connection.
     pub fn shared_connections(sessions: u64) -> ManyClients {
-        let connections = sessions.div_ceil(SESSIONS_EACH);
+        let connections = sessions.div_ceil(SESSIONS_PER_CONNECTION);
         ManyClients { sessions_each: sessions / connections, ..ManyClients::own_connections(connections) }
     }
 
@@ -70,7 +70,7 @@ impl ManyClients {
     }
 
     /// Fewer clients, which must be served sooner after a kill.
-    pub fn quick_fail_over(clients: u64) -> ManyClients {
+    pub fn quick_failover(clients: u64) -> ManyClients {
         let served_within = Duration::from_millis(600);
         ManyClients { failures: &[Change::Kill], served_within, ..ManyClients::own_connections(clients) }
     }
@@ -118,7 +118,7 @@ pub async fn run_many_clients(scale: &Scale, case: &ManyClients, report: &mut im
         }
         Ok(())
     })?;
-    cluster.agree(&anywhere()).await?;
+    cluster.agree(&any_primary()).await?;
     let began = Instant::now();
     let clients = Clients::new(case.library, case.connections, scale.lease);
     let clients = Clients { sessions_each: case.sessions_each, has_low_priority: true, ..clients };
@@ -134,9 +134,9 @@ pub async fn run_many_clients(scale: &Scale, case: &ManyClients, report: &mut im
         let mut served = Tally::default();
         let mut views = 0;
         for _ in 0..case.times {
-            cluster.agree(&anywhere()).await?;
+            cluster.agree(&any_primary()).await?;
             sleep(scale.pause).await;
-            let before = cluster.agree(&anywhere()).await?;
+            let before = cluster.agree(&any_primary()).await?;
             disturbed = Instant::now();
             cluster.signal(before.primary, if *change == Change::Kill { Signal::KILL } else { Signal::STOP })?;
             if case.is_idle {
@@ -163,7 +163,7 @@ pub async fn run_many_clients(scale: &Scale, case: &ManyClients, report: &mut im
             continue;
         }
         let times = Latencies::new(times);
-        let time = if case.times == 1 { ms(times.longest()) } else { times.middle_and_worst() };
+        let time = if case.times == 1 { ms(times.longest()) } else { times.median_and_max() };
         report(Outcome::new(
             what,
             format!("all are served within {}", ms(case.served_within)),
@@ -204,9 +204,9 @@ fn admission(case: &ManyClients, opened: &Tally, took: Duration) -> Outcome {
 }
 
 async fn idle(scale: &Scale, case: &ManyClients, cluster: &Cluster) -> Checked<Outcome> {
-    let primary = cluster.agree(&anywhere()).await?.primary;
+    let primary = cluster.agree(&any_primary()).await?.primary;
     let bytes = memory_bytes(cluster, primary).await?;
-    let share = Idle::watch(cluster, primary, scale.watch.min(WATCH_MAX)).await?.share;
+    let share = Idle::watch(cluster, primary, scale.watch.min(CPU_SAMPLE_MAX)).await?.share;
     Ok(Outcome::new(
         format!("{}, idle primary", case.title()),
         format!("less than {:.0} % of a core and {} MiB", IDLE_SHARE_MAX * 100.0, IDLE_BYTES_MAX >> 20),

@@ -33,4 +33,4 @@ pub use crowd_process::{CrowdFlags, run_crowd_process};
 pub use many_clients::{ManyClients, run_many_clients};
 pub use run::{Scale, run_scale};
 pub use table::{Outcome, Row, goal_table, table};
-pub use tls_crowds::{run_cold, run_rush, run_tls};
+pub use tls_crowds::{run_cold_failovers, run_connection_storm, run_tls};

@@ -15,7 +15,7 @@ use super::table::Row;
 use plumeria_tests::lab::{Blow, Checked, Cluster, Expected, views, wrong};
 
 /// Maximum number of rejected requests. A change is rejected if another view change got there first.
-const REFUSED_MAX: u64 = 10;
+const REJECTIONS_MAX: u64 = 10;
 /// Minimum duration of a hang. A hang of up to 2 s would raise the members' election timeout, and slow down the next
 /// failover.
 pub(super) const HANG_MIN: Duration = Duration::from_secs(3);
@@ -46,7 +46,7 @@ impl Change {
 }
 
 /// Expects all members to be active, with any of them as the primary.
-pub(super) fn anywhere() -> Expected {
+pub(super) fn any_primary() -> Expected {
     views(1..=u64::MAX, 1..=REPLICAS)
 }
 
@@ -64,20 +64,20 @@ pub(super) async fn outages(
     let mut all_served = Vec::new();
     let mut refused = 0;
     while (gaps.len() as u64) < times {
-        cluster.agree(&anywhere()).await?;
+        cluster.agree(&any_primary()).await?;
         tokio::time::sleep(scale.pause).await;
-        let primary = cluster.agree(&anywhere()).await?.primary;
+        let primary = cluster.agree(&any_primary()).await?.primary;
         let mark = probe.mark();
         let began = Instant::now();
-        if let Some(why) = make(cluster, primary, change).await? {
+        if let Some(why) = change_primary(cluster, primary, change).await? {
             refused += 1;
-            if refused > REFUSED_MAX {
+            if refused > REJECTIONS_MAX {
                 return wrong(format!("no other member becomes primary: {why}"));
             }
             continue;
         }
         if let Some(sessions) = sessions.as_deref_mut() {
-            sessions.is_served().await?;
+            sessions.acquire_extra_locks().await?;
             all_served.push(began.elapsed());
         }
         gaps.push(probe.since(mark).await?.longest());
@@ -91,21 +91,21 @@ pub(super) async fn outages(
         }
     }
     probe.stop()?;
-    cluster.agree(&anywhere()).await?;
+    cluster.agree(&any_primary()).await?;
     let mut rows = Vec::new();
     if times > 0 {
         let name = change.name();
-        rows.push(Row::new(format!("{name}, gap of service, {who}"), Latencies::new(gaps).middle_and_worst()));
+        rows.push(Row::new(format!("{name}, gap of service, {who}"), Latencies::new(gaps).median_and_max()));
         if sessions.is_some() {
             let what = format!("{name}, until each of the sessions was granted a lock");
-            rows.push(Row::new(what, Latencies::new(all_served).middle_and_worst()));
+            rows.push(Row::new(what, Latencies::new(all_served).median_and_max()));
         }
     }
     Ok(rows)
 }
 
 /// Changes the primary. Returns the reason if the request was rejected.
-async fn make(cluster: &mut Cluster, primary: u64, change: Change) -> Checked<Option<String>> {
+async fn change_primary(cluster: &mut Cluster, primary: u64, change: Change) -> Checked<Option<String>> {
     match change {
         Change::Kill => cluster.stop(primary, Blow::Kill).await.map(|()| None),
         Change::Hang => cluster.signal(primary, Signal::STOP).map(|()| None),

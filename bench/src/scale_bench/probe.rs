@@ -15,11 +15,11 @@ use plumeria_tests::lab::{Checked, Failure};
 
 /// Longer than any measurement.
 const LEASE: Duration = Duration::from_secs(60);
-const CONNECT_MAX: Duration = Duration::from_secs(30);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for an acquire.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Size of the client's lock cache.
-const KEPT: usize = 64;
+const CACHE_SIZE: usize = 64;
 
 #[derive(Debug)]
 pub(super) struct Probe {
@@ -37,8 +37,8 @@ struct Shared {
 impl Probe {
     /// Connects and starts the measurement.
     pub(super) fn start(endpoints: &[String]) -> Checked<Probe> {
-        let builder = LockClient::builder(endpoints).name("probe").lease(LEASE).connect_timeout(CONNECT_MAX);
-        let client = block_on(builder.cache(KEPT, LEASE).connect())?;
+        let builder = LockClient::builder(endpoints).name("probe").lease(LEASE).connect_timeout(CONNECT_TIMEOUT);
+        let client = block_on(builder.cache(CACHE_SIZE, LEASE).connect())?;
         let shared = Arc::new(Shared::default());
         let of_thread = Arc::clone(&shared);
         let thread = std::thread::Builder::new().name("probe".into()).spawn(move || of_thread.run(&client))?;
@@ -53,10 +53,10 @@ impl Probe {
     /// Ends a measurement, including the acquire that is in flight and one more.
     pub(super) async fn since(&self, mark: usize) -> Checked<Latencies> {
         let enough = self.shared.count() + 2;
-        let until = Instant::now() + ANSWER_MAX;
+        let until = Instant::now() + ACQUIRE_TIMEOUT;
         while self.shared.count() < enough {
             if self.thread.is_finished() || Instant::now() > until {
-                return Err(Failure::Wrong(format!("the probe was not granted a lock within {ANSWER_MAX:?}")));
+                return Err(Failure::Wrong(format!("the probe was not granted a lock within {ACQUIRE_TIMEOUT:?}")));
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -74,7 +74,11 @@ impl Shared {
     fn run(&self, client: &LockClient) -> Checked<()> {
         while !self.stop.load(Ordering::Relaxed) {
             let began = Instant::now();
-            drop(block_on(client.acquire_timeout(format!("probe/{}", self.count()), Mode::Exclusive, ANSWER_MAX))?);
+            drop(block_on(client.acquire_timeout(
+                format!("probe/{}", self.count()),
+                Mode::Exclusive,
+                ACQUIRE_TIMEOUT,
+            ))?);
             self.latencies().push(began.elapsed());
         }
         Ok(block_on(client.close())?)
@@ -116,7 +120,7 @@ impl Latencies {
     }
 
     /// Median and maximum, for use with few samples.
-    pub(super) fn middle_and_worst(&self) -> String {
+    pub(super) fn median_and_max(&self) -> String {
         format!("median {}, worst {} of {}", ms(self.at(0.5)), ms(self.longest()), self.0.len())
     }
 }
@@ -139,6 +143,6 @@ mod tests {
             [1, 51, 100, 100]
         );
         assert_eq!(Latencies::new(Vec::new()).longest(), Duration::ZERO);
-        assert_eq!(times.middle_and_worst(), "median 51 ms, worst 100 ms of 100");
+        assert_eq!(times.median_and_max(), "median 51 ms, worst 100 ms of 100");
     }
 }

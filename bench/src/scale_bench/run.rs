@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use futures::stream::{self, StreamExt, TryStreamExt};
 use lock_client::{LockClient, Mode};
 
-use super::expiry::{expiry, holdings};
-use super::outage::{Change, anywhere, outages};
+use super::expiry::{expiry, member_activity};
+use super::outage::{Change, any_primary, outages};
 use super::probe::Probe;
 use super::sessions::Sessions;
 use super::table::Row;
@@ -17,9 +17,9 @@ use plumeria_tests::lab::{Checked, Cluster, Failure};
 /// Number of members.
 pub(super) const REPLICAS: u64 = 3;
 /// Concurrency of the load that triggers snapshots.
-const LOAD: u64 = 16;
+const LOAD_CONCURRENCY: u64 = 16;
 /// Lock cache size for that load.
-const LOAD_KEPT: usize = 512;
+const LOAD_CACHE_SIZE: usize = 512;
 const LOAD_LEASE: Duration = Duration::from_secs(60);
 /// How long that load keeps running if no snapshot is taken.
 const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(120);
@@ -72,7 +72,7 @@ pub async fn run_scale(scale: &Scale, report: &mut impl FnMut(&Row)) -> Checked<
         }
         rows.extend(new);
     };
-    let primary = cluster.agree(&anywhere()).await?.primary;
+    let primary = cluster.agree(&any_primary()).await?.primary;
     add(vec![Idle::watch(&cluster, primary, scale.watch).await?.row("without sessions")]);
     // With one client, we only measure planned changes here. Primary failures are covered by the comparison with other
     // lock services.
@@ -80,14 +80,14 @@ pub async fn run_scale(scale: &Scale, report: &mut impl FnMut(&Row)) -> Checked<
         add(outages(&mut cluster, None, change, scale, "one client").await?);
     }
     let mut sessions = fill(scale, &cluster, &mut add).await?;
-    add(beside_snapshots(scale, &cluster).await?);
-    let primary = cluster.agree(&anywhere()).await?.primary;
+    add(measure_during_snapshots(scale, &cluster).await?);
+    let primary = cluster.agree(&any_primary()).await?.primary;
     add(expiry(scale, &cluster, primary).await?);
     let who = format!("{} sessions", sessions.len());
     for change in [Change::Promote, Change::Restart, Change::Kill, Change::Hang] {
         add(outages(&mut cluster, Some(&mut sessions), change, scale, &who).await?);
     }
-    all_is_held(scale, &cluster, &sessions).await?;
+    check_all_locks_held(scale, &cluster, &sessions).await?;
     sessions.abandon();
     Ok(rows)
 }
@@ -108,7 +108,7 @@ pub(super) fn start(
 
 /// Opens the sessions with all their locks, and measures memory and CPU with and without them.
 async fn fill(scale: &Scale, cluster: &Cluster, add: &mut impl FnMut(Vec<Row>)) -> Checked<Sessions> {
-    let primary = cluster.agree(&anywhere()).await?.primary;
+    let primary = cluster.agree(&any_primary()).await?.primary;
     let empty = memory_bytes(cluster, primary).await?;
     let sessions = Sessions::connect(&cluster.endpoints(), scale.sessions, scale.lease)?;
     let open = memory_bytes(cluster, primary).await?;
@@ -125,7 +125,7 @@ async fn fill(scale: &Scale, cluster: &Cluster, add: &mut impl FnMut(Vec<Row>)) 
     let began = Instant::now();
     sessions.take(scale.locks_each).await?;
     let took = began.elapsed();
-    let agreed = cluster.agree(&anywhere()).await?;
+    let agreed = cluster.agree(&any_primary()).await?;
     let idle = Idle::watch(cluster, agreed.primary, scale.watch).await?;
     let mut backup = 0;
     for id in (1..=REPLICAS).filter(|id| *id != agreed.primary) {
@@ -150,11 +150,11 @@ async fn fill(scale: &Scale, cluster: &Cluster, add: &mut impl FnMut(Vec<Row>)) 
 }
 
 /// Measures one client's acquires while background load triggers snapshots of all held locks.
-async fn beside_snapshots(scale: &Scale, cluster: &Cluster) -> Checked<Vec<Row>> {
-    let primary = cluster.agree(&anywhere()).await?.primary;
+async fn measure_during_snapshots(scale: &Scale, cluster: &Cluster) -> Checked<Vec<Row>> {
+    let primary = cluster.agree(&any_primary()).await?.primary;
     let (before, _) = snapshots(cluster, primary)?;
     let builder = LockClient::builder(cluster.endpoints()).name("load").lease(LOAD_LEASE);
-    let load = builder.cache(LOAD_KEPT, LOAD_LEASE).connect().await?;
+    let load = builder.cache(LOAD_CACHE_SIZE, LOAD_LEASE).connect().await?;
     let probe = Probe::start(&cluster.endpoints())?;
     let mark = probe.mark();
     let started = Instant::now();
@@ -167,7 +167,7 @@ async fn beside_snapshots(scale: &Scale, cluster: &Cluster) -> Checked<Vec<Row>>
     loop {
         let until = Instant::now() + scale.watch;
         let period = numbers.by_ref().take_while(|_| Instant::now() < until);
-        stream::iter(period).map(&acquire).buffer_unordered(LOAD as usize).try_collect::<()>().await?;
+        stream::iter(period).map(&acquire).buffer_unordered(LOAD_CONCURRENCY as usize).try_collect::<()>().await?;
         if snapshots(cluster, primary)?.0 > before || started.elapsed() >= SNAPSHOT_WAIT_MAX {
             break;
         }
@@ -187,9 +187,9 @@ async fn beside_snapshots(scale: &Scale, cluster: &Cluster) -> Checked<Vec<Row>>
 }
 
 /// Checks that no session has lost a lock.
-async fn all_is_held(scale: &Scale, cluster: &Cluster, sessions: &Sessions) -> Checked<()> {
-    let primary = cluster.settle(&anywhere()).await?.primary;
-    let held = holdings(cluster, primary).await?;
+async fn check_all_locks_held(scale: &Scale, cluster: &Cluster, sessions: &Sessions) -> Checked<()> {
+    let primary = cluster.settle(&any_primary()).await?.primary;
+    let held = member_activity(cluster, primary).await?;
     let locks = sessions.len() * scale.locks_each + sessions.extra_locks();
     if held.sessions != sessions.len() || held.locks != locks {
         let sessions = sessions.len();

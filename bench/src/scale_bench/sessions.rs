@@ -11,17 +11,17 @@ use rustix::process::setpriority_process;
 
 use plumeria_tests::lab::{Checked, Failure};
 
-const CONNECT_MAX: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for an acquire.
-const ANSWER_MAX: Duration = Duration::from_secs(120);
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Long enough that no cached lock is released for being idle.
 const IDLE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// Priority (nice value) of the sessions' threads. The members normally have 0.
 pub(super) const LOW_PRIORITY_NICE: i32 = 15;
 /// Number of sessions that are opened concurrently.
-const OPENING: usize = 8;
+const CONCURRENT_OPENS: usize = 8;
 /// Number of sessions that acquire locks concurrently.
-const TAKING: usize = 16;
+const CONCURRENT_SESSIONS: usize = 16;
 /// Concurrent acquires per session.
 const IN_FLIGHT: usize = 64;
 
@@ -43,16 +43,16 @@ impl Sessions {
     /// Makes each session acquire and keep this many locks.
     pub(super) async fn take(&self, locks_each: u64) -> Checked<()> {
         let each = (0..).zip(&self.sessions).map(|(number, session)| take(session, number, locks_each));
-        stream::iter(each).buffer_unordered(TAKING).try_collect().await
+        stream::iter(each).buffer_unordered(CONCURRENT_SESSIONS).try_collect().await
     }
 
     /// Makes all sessions acquire one more lock at the same time, and returns once they all have it.
-    pub(super) async fn is_served(&mut self) -> Checked<()> {
+    pub(super) async fn acquire_extra_locks(&mut self) -> Checked<()> {
         self.rounds += 1;
         let each = self
             .sessions
             .iter()
-            .map(|session| take_one(session, format!("round-{}/{}", self.rounds, session.session())));
+            .map(|session| acquire_one(session, format!("round-{}/{}", self.rounds, session.session())));
         futures::future::try_join_all(each).await.map(drop)
     }
 
@@ -60,7 +60,7 @@ impl Sessions {
         self.sessions.len() as u64
     }
 
-    /// Locks acquired by [`Sessions::is_served`].
+    /// Locks acquired by [`Sessions::acquire_extra_locks`].
     pub(super) fn extra_locks(&self) -> u64 {
         self.rounds * self.len()
     }
@@ -81,18 +81,18 @@ fn open_with_low_priority(endpoints: &[String], count: u64, lease: Duration) -> 
     }
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let one = |number| session(endpoints, format!("sessions-{number}"), lease);
-    runtime.block_on(stream::iter(0..count).map(one).buffer_unordered(OPENING).try_collect())
+    runtime.block_on(stream::iter(0..count).map(one).buffer_unordered(CONCURRENT_OPENS).try_collect())
 }
 
 /// Opens a session that keeps all its locks.
 pub(super) async fn session(endpoints: &[String], name: String, lease: Duration) -> Checked<LockClient> {
-    let builder = LockClient::builder(endpoints).name(name).lease(lease).connect_timeout(CONNECT_MAX);
+    let builder = LockClient::builder(endpoints).name(name).lease(lease).connect_timeout(CONNECT_TIMEOUT);
     Ok(builder.cache(LOCKS_MAX, IDLE_MAX).connect().await?)
 }
 
 /// Acquires `locks` locks with 32-byte names.
 pub(super) async fn take(session: &LockClient, number: u64, locks: u64) -> Checked<()> {
-    let each = (0..locks).map(|lock| take_one(session, format!("{}{lock:014}", prefix(number))));
+    let each = (0..locks).map(|lock| acquire_one(session, format!("{}{lock:014}", prefix(number))));
     stream::iter(each).buffer_unordered(IN_FLIGHT).try_collect().await
 }
 
@@ -101,6 +101,6 @@ pub(super) fn prefix(number: u64) -> String {
     format!("volume-{number:04}/inode/")
 }
 
-async fn take_one(session: &LockClient, name: String) -> Result<(), Failure> {
-    session.acquire_timeout(name, Mode::Exclusive, ANSWER_MAX).await.map(drop).map_err(Failure::from)
+async fn acquire_one(session: &LockClient, name: String) -> Result<(), Failure> {
+    session.acquire_timeout(name, Mode::Exclusive, ACQUIRE_TIMEOUT).await.map(drop).map_err(Failure::from)
 }

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::crowd::{Clients, Crowd, Library};
 use super::crowd_process::Order;
 use super::many_clients::{failures, view};
-use super::outage::{Change, HANG_MIN, anywhere};
+use super::outage::{Change, HANG_MIN, any_primary};
 use super::probe::Latencies;
 use super::run::{REPLICAS, Scale, start};
 use super::table::Outcome;
@@ -22,13 +22,13 @@ use plumeria_tests::lab::{Blow, Checked, Cluster};
 
 const RULES: &str = "[[rule]]\nclient = '*'\nmay = ['acquire', 'list']";
 /// Extra delay between failures for each client, so that they all have time to open their spare connection.
-const PAUSE_EACH: Duration = Duration::from_micros(7000);
+const PAUSE_PER_CLIENT: Duration = Duration::from_micros(7000);
 /// Maximum duration of a CPU measurement. With the default lease, each session is renewed twice in this time.
-const WATCH_MAX: Duration = Duration::from_secs(6);
+const CPU_SAMPLE_MAX: Duration = Duration::from_secs(6);
 const HANDSHAKES_MAX: f64 = 1.1;
 const GRACE: Duration = Duration::from_secs(600);
 /// Time between two failovers in quick succession.
-const SECOND_FAILURE: Duration = Duration::from_secs(5);
+const FAILOVER_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A cluster and the clients that hold locks in it.
 struct Stage {
@@ -49,7 +49,7 @@ impl Stage {
             cluster.add_flag(&format!("--access-rules={}", rules.path().display()));
             cluster.secure()
         })?;
-        let empty_bytes = memory_bytes(&cluster, cluster.agree(&anywhere()).await?.primary).await?;
+        let empty_bytes = memory_bytes(&cluster, cluster.agree(&any_primary()).await?.primary).await?;
         let (crowd, opened) = Crowd::open(&cluster, clients).await?;
         let title = format!("{} clients with TLS in {:?}", clients.connections, clients.library);
         let figure = format!("{} hold a lock{}", opened.succeeded, failures(&opened));
@@ -59,26 +59,27 @@ impl Stage {
 
     /// Waits until all members are active and all clients have their spare connection. Returns the primary.
     async fn settle(&self, scale: &Scale) -> Checked<u64> {
-        self.cluster.agree(&anywhere()).await?;
-        sleep(scale.pause + PAUSE_EACH.mul_f64(self.holders as f64)).await;
-        Ok(self.cluster.agree(&anywhere()).await?.primary)
+        self.cluster.agree(&any_primary()).await?;
+        sleep(scale.pause + PAUSE_PER_CLIENT.mul_f64(self.holders as f64)).await;
+        Ok(self.cluster.agree(&any_primary()).await?.primary)
     }
 
-    fn each(&self, total: f64) -> f64 {
+    fn per_client(&self, total: f64) -> f64 {
         total / self.holders as f64
     }
 
     async fn idle(&self, scale: &Scale, primary: u64) -> Checked<Outcome> {
         let kib = async |id| {
             let bytes = memory_bytes(&self.cluster, id).await?.saturating_sub(self.empty_bytes);
-            Checked::Ok(self.each(bytes as f64 / 1024.0))
+            Checked::Ok(self.per_client(bytes as f64 / 1024.0))
         };
-        let spares = self.each(metric(&self.cluster, primary % REPLICAS + 1, "plumeria_connections{peer=\"client\"}")?);
-        let share = Idle::watch(&self.cluster, primary, scale.watch.min(WATCH_MAX)).await?.share;
+        let spares =
+            self.per_client(metric(&self.cluster, primary % REPLICAS + 1, "plumeria_connections{peer=\"client\"}")?);
+        let share = Idle::watch(&self.cluster, primary, scale.watch.min(CPU_SAMPLE_MAX)).await?.share;
         let figure = format!(
             "for each client {:.0} µs of CPU time per second and {:.0} KiB; the successor has {:.0} KiB and \
              {spares:.2} connections",
-            self.each(share * 1e6),
+            self.per_client(share * 1e6),
             kib(primary).await?,
             kib(primary % REPLICAS + 1).await?
         );
@@ -92,7 +93,7 @@ impl Stage {
         let mut views = 0;
         let mut failed = String::new();
         for _ in 0..times {
-            let before = self.cluster.agree(&anywhere()).await?;
+            let before = self.cluster.agree(&any_primary()).await?;
             let others: Vec<u64> = (1..=REPLICAS).filter(|id| *id != before.primary).collect();
             let cpu_before = others.iter().map(|id| cpu_time(&self.cluster, *id)).collect::<Checked<Vec<_>>>()?;
             let began = Instant::now();
@@ -115,13 +116,13 @@ impl Stage {
             eprintln!("{}: served after {:.1?}, {accepted} connections", change.name(), took[took.len() - 1]);
             dials = dials.max(accepted);
         }
-        let dials = self.each(dials as f64);
+        let dials = self.per_client(dials as f64);
         let cpu_time = Latencies::new(cpu_times).longest();
         let figure = format!(
             "served after {}; at most {dials:.2} handshakes and {:.0} µs of the new primary for each client; \
              view changes: {views}{failed}",
-            Latencies::new(took).middle_and_worst(),
-            self.each(cpu_time.as_secs_f64() * 1e6),
+            Latencies::new(took).median_and_max(),
+            self.per_client(cpu_time.as_secs_f64() * 1e6),
         );
         let goal = format!("at most {HANDSHAKES_MAX} handshakes for each client");
         let met = failed.is_empty() && dials <= HANDSHAKES_MAX;
@@ -129,7 +130,13 @@ impl Stage {
     }
 
     /// Checks the guards. Only renewals after the disturbance can have kept them valid.
-    async fn kept(&mut self, scale: &Scale, when: &str, disturbed: Instant, details: &str) -> Checked<Outcome> {
+    async fn check_locks_kept(
+        &mut self,
+        scale: &Scale,
+        when: &str,
+        disturbed: Instant,
+        details: &str,
+    ) -> Checked<Outcome> {
         sleep(scale.lease.saturating_sub(disturbed.elapsed())).await;
         let lost = self.crowd.execute(Order::CheckGuard).await?.failed;
         let figure = format!("{lost} of {} lost{details}", self.holders);
@@ -137,13 +144,13 @@ impl Stage {
     }
 
     /// Waits until the clients are served after a disturbance, and checks their guards.
-    async fn recovered(&mut self, scale: &Scale, when: &str, accepted: u64) -> Checked<Outcome> {
+    async fn check_recovery(&mut self, scale: &Scale, when: &str, accepted: u64) -> Checked<Outcome> {
         let began = Instant::now();
         let served = self.crowd.execute(Order::Acquire).await?;
-        let dials = self.each((accepted_connections()? - accepted) as f64);
+        let dials = self.per_client((accepted_connections()? - accepted) as f64);
         let details =
             format!("; served after {:.1?}, {dials:.2} handshakes each{}", began.elapsed(), failures(&served));
-        let outcome = self.kept(scale, when, began, &details).await?;
+        let outcome = self.check_locks_kept(scale, when, began, &details).await?;
         Ok(Outcome { met: outcome.met && served.failed == 0, ..outcome })
     }
 }
@@ -161,7 +168,7 @@ pub async fn run_tls(scale: &Scale, library: Library, count: u64, report: &mut i
             report(stage.fail_over(scale, change, scale.kills).await?);
         }
     }
-    report(stage.kept(scale, "at the end", Instant::now(), "").await?);
+    report(stage.check_locks_kept(scale, "at the end", Instant::now(), "").await?);
     Ok(())
 }
 
@@ -169,18 +176,23 @@ pub async fn run_tls(scale: &Scale, library: Library, count: u64, report: &mut i
 ///
 /// # Errors
 /// See [`run_tls`].
-pub async fn run_cold(scale: &Scale, library: Library, count: u64, report: &mut impl FnMut(Outcome)) -> Checked<()> {
+pub async fn run_cold_failovers(
+    scale: &Scale,
+    library: Library,
+    count: u64,
+    report: &mut impl FnMut(Outcome),
+) -> Checked<()> {
     let clients = Clients { grace: GRACE, ..Clients::new(library, count, scale.lease) };
     let mut stage = Stage::open(scale, clients, report).await?;
     let first = stage.settle(scale).await?;
     let accepted = accepted_connections()?;
     stage.cluster.stop(first, Blow::Kill).await?;
     stage.cluster.launch(first)?;
-    sleep(SECOND_FAILURE).await;
-    let second = stage.cluster.agree(&anywhere()).await?.primary;
+    sleep(FAILOVER_INTERVAL).await;
+    let second = stage.cluster.agree(&any_primary()).await?.primary;
     stage.cluster.stop(second, Blow::Kill).await?;
     stage.cluster.launch(second)?;
-    report(stage.recovered(scale, "two failovers", accepted).await?);
+    report(stage.check_recovery(scale, "two failovers", accepted).await?);
     let accepted = accepted_connections()?;
     (1..=REPLICAS).try_for_each(|id| stage.cluster.send(id, Blow::Kill))?;
     for id in 1..=REPLICAS {
@@ -188,7 +200,7 @@ pub async fn run_cold(scale: &Scale, library: Library, count: u64, report: &mut 
     }
     sleep(scale.pause).await;
     (1..=REPLICAS).try_for_each(|id| stage.cluster.launch(id))?;
-    report(stage.recovered(scale, "restart of all members", accepted).await?);
+    report(stage.check_recovery(scale, "restart of all members", accepted).await?);
     Ok(())
 }
 
@@ -196,7 +208,12 @@ pub async fn run_cold(scale: &Scale, library: Library, count: u64, report: &mut 
 ///
 /// # Errors
 /// See [`run_tls`].
-pub async fn run_rush(scale: &Scale, library: Library, count: u64, report: &mut impl FnMut(Outcome)) -> Checked<()> {
+pub async fn run_connection_storm(
+    scale: &Scale,
+    library: Library,
+    count: u64,
+    report: &mut impl FnMut(Outcome),
+) -> Checked<()> {
     let mut stage = Stage::open(scale, Clients::new(library, count.div_ceil(3), scale.lease), report).await?;
     stage.settle(scale).await?;
     let clients = Clients { is_sudden: true, ..Clients::new(library, count - count.div_ceil(3), scale.lease) };
@@ -207,7 +224,8 @@ pub async fn run_rush(scale: &Scale, library: Library, count: u64, report: &mut 
     let served = opened.succeeded;
     let took = began.elapsed();
     let details = format!("; {served} are served after {took:.1?}, {dials:.2} handshakes each{}", failures(&opened));
-    let outcome = stage.kept(scale, &format!("{} new ones at once", clients.connections), began, &details).await?;
+    let outcome =
+        stage.check_locks_kept(scale, &format!("{} new ones at once", clients.connections), began, &details).await?;
     report(Outcome { met: outcome.met && opened.failed == 0, ..outcome });
     Ok(())
 }

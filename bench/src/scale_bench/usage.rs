@@ -8,7 +8,7 @@ use super::table::Row;
 use plumeria_tests::lab::{Checked, Cluster, Failure};
 
 /// How long to let a member's memory usage settle before measuring it.
-const REST: Duration = Duration::from_secs(2);
+const SETTLE_TIME: Duration = Duration::from_secs(2);
 
 /// Length in ms of the clock ticks in which Linux reports process times.
 const TICK_MS: u64 = 10;
@@ -45,7 +45,7 @@ impl Idle {
 
 /// Anonymous memory of a member in bytes, after it has settled.
 pub(super) async fn memory_bytes(cluster: &Cluster, id: u64) -> Checked<u64> {
-    sleep(REST).await;
+    sleep(SETTLE_TIME).await;
     let status = std::fs::read_to_string(format!("/proc/{}/status", pid(cluster, id)?))?;
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
     let kib = line.and_then(|line| line.split_whitespace().next()).and_then(|kib| kib.parse::<u64>().ok());

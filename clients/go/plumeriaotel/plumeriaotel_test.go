@@ -20,7 +20,7 @@ import (
 	"go.opentelemetry.io/otel/sdk/trace/tracetest"
 )
 
-func TestOneLineGivesMetricsAndSpansInTheCallersTrace(t *testing.T) {
+func TestOneLineOfSetupProducesMetricsAndSpansInTheCallersTrace(t *testing.T) {
 	reader, spans := metric.NewManualReader(), tracetest.NewInMemoryExporter()
 	otel.SetMeterProvider(metric.NewMeterProvider(metric.WithReader(reader)))
 	otel.SetTracerProvider(trace.NewTracerProvider(trace.WithSyncer(spans)))
@@ -77,7 +77,7 @@ func (s slow) OnUse(use plumeria.Use) {
 	s.Listener.OnUse(use)
 }
 
-func TestAnExportHasTheCurrentUsesAndAllThatHaveEnded(t *testing.T) {
+func TestAnExportIncludesCurrentAndFinishedAcquisitions(t *testing.T) {
 	reader := metric.NewManualReader()
 	listener := plumeriaotel.New(plumeriaotel.Options{
 		Prefixes: []string{"orders/", "orders/"}, MeterProvider: metric.NewMeterProvider(metric.WithReader(reader)),
@@ -107,7 +107,7 @@ func TestAnExportHasTheCurrentUsesAndAllThatHaveEnded(t *testing.T) {
 	}
 }
 
-func TestTheLongestPrefixLabelsAUse(t *testing.T) {
+func TestAnAcquisitionIsLabelledWithTheLongestMatchingPrefix(t *testing.T) {
 	reader := metric.NewManualReader()
 	plumeriaotel.New(plumeriaotel.Options{
 		Prefixes: []string{"a/", "a/b/", "a"}, MeterProvider: metric.NewMeterProvider(metric.WithReader(reader)),

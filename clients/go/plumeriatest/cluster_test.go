@@ -17,7 +17,7 @@ import (
 	"example.org/plumeria/clients/go/plumeriatest"
 )
 
-func TestStopEndsTheMembers(t *testing.T) {
+func TestStopTerminatesTheMembers(t *testing.T) {
 	t.Setenv("LOCK_CREDENTIALS", "of another cluster")
 	t.Setenv("LOCK_TLS_CA", "missing.pem")
 	cluster := plumeriatest.Start(t, 3)
@@ -132,7 +132,7 @@ func (f *failures) Fatalf(format string, arguments ...any) {
 	f.text = fmt.Sprintf(format, arguments...)
 }
 
-func TestLoseLocksEndsTheGuardsWithoutAHookAndFreesTheLocks(t *testing.T) {
+func TestLoseLocksInvalidatesGuardsWithoutAHookAndFreesTheLocks(t *testing.T) {
 	cluster, lost := plumeriatest.Start(t, 1), make(chan struct{})
 	client := cluster.Connect(t, plumeria.Config{
 		Lease: time.Hour, Logf: t.Logf, OnSessionLost: func() { close(lost) },

@@ -30,7 +30,7 @@ func TestAFakeGuardIsValidUntilItsRelease(t *testing.T) {
 	}
 }
 
-func TestALostFakeGuardEndsItsContextAndFailsItsRelease(t *testing.T) {
+func TestALostFakeGuardCancelsItsContextAndFailsToRelease(t *testing.T) {
 	ship := (*plumeria.Guard).Err
 
 	guard, lose := plumeriatest.FakeGuard(t, "orders/42", plumeriatest.AnyToken)

@@ -33,7 +33,7 @@ var scenarios = []struct {
 	{"a holder paused between its read and its write is refused", pausedBetweenReadAndWrite},
 	{"a holder paused inside its transaction delays the next one", pausedInsideTheTransaction},
 	{"without the fence a paused holder loses an update", withoutTheFence},
-	{"a valid lock of a cluster that lost its data leads to restore", afterTheLossOfTheCluster},
+	{"a valid lock of a cluster that lost its data leads to restore", afterClusterLoss},
 	{"readers pass in any order and keep an earlier writer out", readers},
 	{"each lock of a set and each slot has its own fence", setsAndSlots},
 	{"a revoke hook passes the fence", revokeHook},
@@ -56,9 +56,9 @@ var scenarios = []struct {
 	{"the timeout of GORM ends the transaction", timeoutOfGORM},
 	{"a block can transfer its lock and then commit", transferInsideTheTransaction},
 	{"an allowed block is silent, and each other lock is named", allowedTransactions},
-	{"a fake guard without a token passes a used fence", fakeAfterARealUse},
+	{"a fake guard without a token passes a used fence", fakeAfterRealGuard},
 	{"the sample of the guide for tests leaves the row", sampleForTests},
-	{"the sample of the guide changes the row", sampleOfTheGuide},
+	{"the sample of the guide changes the row", guideSample},
 }
 
 func TestTheFence(t *testing.T) {
@@ -255,7 +255,7 @@ func withoutTheFence(s stage) {
 	s.expectItems(1)
 }
 
-func afterTheLossOfTheCluster(s stage) {
+func afterClusterLoss(s stage) {
 	// Tokens are derived from the clock, so the cluster that starts later stands in for the lost one.
 	fresh := s.acquire(s.one)
 	old := s.acquire(s.connect(plumeriatest.Start(s, 1)))
@@ -359,7 +359,7 @@ func wrongSetup(s stage) {
 	s.expect(guard.Fence(s.ctx, s.begin(), s.dialect), plumeria.ErrUnsafeTransaction)
 }
 
-func sampleOfTheGuide(s stage) {
+func guideSample(s stage) {
 	if s.dialect == plumeria.PostgreSQL {
 		check(s.T, fenceSample(s.ctx, s.one, s.db))
 		s.expectItems(1)

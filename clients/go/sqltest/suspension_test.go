@@ -19,22 +19,22 @@ import (
 	"gorm.io/gorm"
 )
 
-// cutClient simulates outages on the client side, while the server keeps its session.
-type cutClient struct {
+// partitionedClient simulates outages on the client side, while the server keeps its session.
+type partitionedClient struct {
 	*plumeria.Client
 	mu     sync.Mutex
 	isCut  bool
 	socket net.Conn
 }
 
-func (s stage) connectForCut() *cutClient {
-	c := new(cutClient)
+func (s stage) connectPartitionable() *partitionedClient {
+	c := new(partitionedClient)
 	c.Client = s.cluster.Connect(s, plumeria.Config{Lease: time.Hour, ConnectTimeout: deadline, Logf: s.Logf, Dial: c.dial})
 	s.Cleanup(c.reconnect)
 	return c
 }
 
-func (c *cutClient) dial(ctx context.Context, network, address string) (net.Conn, error) {
+func (c *partitionedClient) dial(ctx context.Context, network, address string) (net.Conn, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.isCut {
@@ -47,7 +47,7 @@ func (c *cutClient) dial(ctx context.Context, network, address string) (net.Conn
 	return socket, err
 }
 
-func (c *cutClient) suspend() {
+func (c *partitionedClient) suspend() {
 	c.mu.Lock()
 	c.isCut = true
 	c.socket.Close()
@@ -58,7 +58,7 @@ func (c *cutClient) suspend() {
 	testhook.EndLease(c.Client)
 }
 
-func (c *cutClient) reconnect() {
+func (c *partitionedClient) reconnect() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.isCut = false
@@ -104,7 +104,7 @@ func suspendedGuardWithPgx(s stage) {
 }
 
 func withSuspensions[Tx any](s stage, database plumeria.Database[Tx], add func(Tx) error) {
-	client := s.connectForCut()
+	client := s.connectPartitionable()
 	guard := s.acquire(client.Client, plumeria.OutageGrace(time.Hour))
 	work := func(_ context.Context, tx Tx) error { return add(tx) }
 

@@ -44,7 +44,7 @@ func lateStatements(s stage) {
 			return tx.SendBatch(s.ctx, &batch).Close()
 		},
 	} {
-		outlast(s, database, write)
+		writeAfterTxEnds(s, database, write)
 		guard := s.acquire(s.one)
 		s.expect(database.Fenced(s.ctx, guard, func(ctx context.Context, tx pgx.Tx) error {
 			check(s.T, write(tx))
@@ -57,8 +57,8 @@ func lateStatements(s stage) {
 	}
 }
 
-// outlast fails fenced transactions while a goroutine keeps writing to them until its writes are rejected.
-func outlast[Tx any](s stage, database plumeria.Database[Tx], write func(Tx) error) {
+// writeAfterTxEnds fails fenced transactions while a goroutine keeps writing to them until its writes are rejected.
+func writeAfterTxEnds[Tx any](s stage, database plumeria.Database[Tx], write func(Tx) error) {
 	guard, thrown := s.acquire(s.one), errors.New("thrown")
 	defer guard.Release()
 	for range 10 {
@@ -164,7 +164,7 @@ func allowedTransactions(s stage) {
 	}
 }
 
-func fakeAfterARealUse(s stage) {
+func fakeAfterRealGuard(s stage) {
 	database, real := plumeria.SQL(s.db, s.dialect, nil), s.acquire(s.one)
 	check(s.T, database.Fenced(s.ctx, real, add))
 	chosen, _ := plumeriatest.FakeGuard(s, real.Name(), 1)

@@ -64,7 +64,7 @@ class Callbacks {
     if (this.#running === 0) return;
     // The callers only start awaiting once this call has returned.
     await nextTurn();
-    const waiting = namesOfCallers();
+    const waiting = callerNames();
     for (const { run, locks } of this.#runners) {
       if (waiting.has(run.name)) locks.forEach(Held.endSection);
     }
@@ -76,7 +76,7 @@ class Callbacks {
    */
   async enclose(names) {
     await nextTurn();
-    const waiting = namesOfCallers();
+    const waiting = callerNames();
     const isNamed = (/** @type {Held} */ held) => held instanceof Lock && names.includes(held.name);
     return [...this.#runners].some(({ run, locks }) => waiting.has(run.name) && locks.some(isNamed));
   }
@@ -124,7 +124,7 @@ class Callbacks {
  * Returns the names of the functions awaiting the current one, from V8's async stack trace, which stops at a
  * `Promise.race`.
  */
-function namesOfCallers() {
+function callerNames() {
   const { prepareStackTrace, stackTraceLimit } = Error;
   /** @type {NonNullable<typeof prepareStackTrace>} */
   const names = (_error, sites) => sites.map((site) => site.getFunctionName());

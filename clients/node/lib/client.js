@@ -9,7 +9,7 @@ const {
 const { Callbacks } = require('./callbacks.js');
 const { InvalidArgumentError, PlumeriaError, typed } = require('./errors.js');
 const { SessionEvents } = require('./events.js');
-const { endAtExit, forget } = require('./exit.js');
+const { closeAtExit, forget } = require('./exit.js');
 const { CHECK_STEP, Held, Lock, Run } = require('./held.js');
 const { Hook } = require('./hook.js');
 const { Delivery, deliveries, waiting } = require('./listener.js');
@@ -123,7 +123,7 @@ function nativeClient(options) {
  */
 function wrap(client, options) {
   const { cache, onRevoke, listener } = options;
-  endAtExit(client, onRevoke !== undefined);
+  closeAtExit(client, onRevoke !== undefined);
   const events = new SessionEvents(client, options);
   if (listener) deliveries.set(client, new Delivery(client, listener, events));
   const acquisitions = new Acquisitions(client, events, cache ?? onRevoke !== undefined);

@@ -34,7 +34,7 @@ function onExit() {
  * @param {Client} client
  * @param {boolean} hasHook
  */
-function endAtExit(client, hasHook) {
+function closeAtExit(client, hasHook) {
   if (clients.size === 0) process.on('beforeExit', onBeforeExit).on('exit', onExit);
   clients.set(client, hasHook);
 }
@@ -44,4 +44,4 @@ function forget(client) {
   if (clients.delete(client) && clients.size === 0) process.off('beforeExit', onBeforeExit).off('exit', onExit);
 }
 
-module.exports = { endAtExit, forget };
+module.exports = { closeAtExit, forget };

@@ -31,7 +31,7 @@ const nextWarnings = new Map();
 function* examined({ dialect, run, isInTest }, locks, checked) {
   const [held] = locks;
   const reporter = Reflect.get(held, REPORTER);
-  if (locks.some(mayUseNoTable) || !shouldExamineNext(dialect, isInTest, reporter?.isStrict)) {
+  if (locks.some(allowsUnusedTransaction) || !shouldExamineNext(dialect, isInTest, reporter?.isStrict)) {
     return (yield* checked(SQL[dialect].check)).result;
   }
 
@@ -64,7 +64,7 @@ function shouldExamineNext(dialect, isInTest, isStrict) {
 }
 
 /** @param {object} held */
-function mayUseNoTable(held) {
+function allowsUnusedTransaction(held) {
   // A revoke hook often has nothing to write, and has no way to declare that.
   const isOfHook = 'keepsShared' in held;
   return isOfHook || Reflect.get(held, ALLOWED)?.includes('no-table');

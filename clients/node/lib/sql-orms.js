@@ -30,8 +30,8 @@ const NO_PLUGIN = { transformQuery: (/** @type {any} */ { node }) => node, trans
  * @param {Gate} gate
  * @returns {Adapter | undefined}
  */
-function adapterOfOrm(db, gate) {
-  if (isTransactionOfOrm(db)) throw unsafe('enclosed');
+function ormAdapter(db, gate) {
+  if (isOrmTransaction(db)) throw unsafe('enclosed');
   if (db?.$queryRawUnsafe) return prisma(db, gate);
   if (db?.createQueryRunner) return typeorm(db, gate);
   if (db?.getQueryInterface) return sequelize(db, gate);
@@ -43,7 +43,7 @@ function adapterOfOrm(db, gate) {
 }
 
 /** @param {any} db */
-function isTransactionOfOrm(db) {
+function isOrmTransaction(db) {
   // A Prisma transaction looks like a Prisma client, but cannot connect.
   if (db?.$queryRawUnsafe) return !db.$connect;
   // These properties identify postgres.js, Sequelize and TypeORM, respectively.
@@ -182,7 +182,7 @@ function guardSavepoints({ savepoints }, gate) {
  * object.
  * @type {(transaction: any, gate: Gate) => unknown}
  */
-function viewOfSequelize5(transaction, gate) {
+function sequelize5View(transaction, gate) {
   guardSavepoints(transaction, gate);
   const get = () => transaction.finished ?? (gate.isOpen ? undefined : 'end');
   return Object.create(transaction, { finished: { get, set(value) { transaction.finished = value; } } });
@@ -206,7 +206,7 @@ const sequelize = (db, gate) => ({
         return rollback.call(this);
       };
       const isVersion5 = Boolean(db.Sequelize.Promise);
-      return body(isVersion5 ? viewOfSequelize5(transaction, gate) : guardSequelize(transaction, gate));
+      return body(isVersion5 ? sequelize5View(transaction, gate) : guardSequelize(transaction, gate));
     }),
   run(tx, statement, values) {
     // In Sequelize 5, `tx` is the application's view, which would reject the fence's statements after the callback.
@@ -280,4 +280,4 @@ const lendKysely = (connection, consumer, gate) => new Promise((resolve, reject)
   consumer(new Proxy(connection, { get })).then(resolve, reject);
 });
 
-module.exports = { adapterOfOrm };
+module.exports = { ormAdapter };

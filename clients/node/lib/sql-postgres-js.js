@@ -95,7 +95,7 @@ function intercept(query, key, around) {
  * @param {any} query
  * @param {Gate} gate If the fenced callback fails, we stop waiting for the row callback, which ends the cursor.
  */
-function errorsOfCallbacks(query, gate) {
+function collectCallbackErrors(query, gate) {
   const thrown = new WeakSet();
   /** @param {any} error */
   const rethrow = (error) => {
@@ -132,7 +132,7 @@ function errorsOfCallbacks(query, gate) {
 function sendIfAdmitted(query, handler, gate, sent) {
   if (!gate.admits) return query.reject(gate.refusal());
 
-  const thrown = errorsOfCallbacks(query, gate);
+  const thrown = collectCallbackErrors(query, gate);
   // A cursor's iterator installs a new function for each batch.
   intercept(query, 'reject', (reject, error) => {
     const isConnectionLost = LOST.includes(error?.code) && !thrown.has(error);

@@ -6,7 +6,7 @@ const { cancelOn } = require('./sql-cancel.js');
 const { borrow, driverOf, isSqlite } = require('./sql-drivers.js');
 const { UnsafeTransactionError, unsafe } = require('./sql-errors.js');
 const { Gate } = require('./sql-gate.js');
-const { adapterOfOrm } = require('./sql-orms.js');
+const { ormAdapter } = require('./sql-orms.js');
 const { requireInternals } = require('./sql-versions.js');
 const { openCalls } = require('./transactions.js');
 
@@ -55,7 +55,7 @@ async function transact(db, options, steps) {
     transactWith(adapter, gate, options, steps, { isCustom: adapter === db, isInTest });
   const isAdapter = ['postgresql', 'mysql', 'sqlite'].includes(db?.dialect) && db.run;
   if (isAdapter) return await use(db);
-  const orm = !isDeclared && adapterOfOrm(db, gate);
+  const orm = !isDeclared && ormAdapter(db, gate);
   if (orm) return await use(orm);
 
   // With a plain driver, Knex or Drizzle, the fence manages the connection itself.
@@ -64,7 +64,7 @@ async function transact(db, options, steps) {
   busy.add(connection);
   try {
     const driver = driverOf(connection);
-    if (isDeclared && (await isOpen(driver))) return await use(savepointOf(db, driver), true);
+    if (isDeclared && (await isOpen(driver))) return await use(savepointAdapter(db, driver), true);
     if (isTransaction) throw unsafe('enclosed');
     gate.cancellations.add(() => cancelOn(connection));
     const transaction = transactionOf(db, driver.dialect === 'sqlite' ? connection : expiring(connection, gate), driver);
@@ -137,7 +137,7 @@ function isOpen(driver) {
  * @param {import('./sql-drivers.js').Driver} driver
  * @returns {Adapter<unknown>}
  */
-function savepointOf(db, { dialect, run }) {
+function savepointAdapter(db, { dialect, run }) {
   const [begin, commit, rollBack] = IN_TEST;
   return {
     dialect,

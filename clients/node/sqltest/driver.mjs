@@ -88,7 +88,7 @@ async function block(tx) {
 }
 
 /** @param {unknown} tx */
-function synchronousBlock(tx) {
+function synchronousBody(tx) {
   confirm();
   for (let line; (line = parse(readSync(0, buffer))).verb !== 'end'; ) {
     try {
@@ -103,7 +103,7 @@ function synchronousBlock(tx) {
 /** @param {ReturnType<typeof parse>} line */
 async function obey(line) {
   const db = enclosing ?? library.db;
-  const work = library.isSynchronous ? synchronousBlock : block;
+  const work = library.isSynchronous ? synchronousBody : block;
   switch (line.verb) {
     case 'reset':
       await library.close();

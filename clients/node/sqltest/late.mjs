@@ -40,12 +40,12 @@ async function open(t) {
   return { db, send, lock: await locks.acquire(t.name) };
 }
 
-async function untilTheTimeout() {
+async function waitForTimeout() {
   while ((await admin.query(IN_TRANSACTION)).rowCount) await sleep(20);
 }
 
 /** Blocks the event loop until the server has closed the connection, so the driver does not know it yet. */
-function pauseUntilTheTimeout() {
+function blockUntilTimeout() {
   const script = `const db = new (require('pg').Client)(process.env.DATABASE_URL);
     db.connect().then(async () => { while ((await db.query(process.argv[1])).rowCount); await db.end(); })`;
   execFileSync(process.execPath, ['-e', script, IN_TRANSACTION], { cwd: new URL('.', import.meta.url) });
@@ -86,14 +86,14 @@ test('a statement after a successful block is refused, also before the commit', 
 });
 
 // A single connection does not reconnect once it is closed.
-for (const wait of adapter === 'pg_client' ? [] : [untilTheTimeout, pauseUntilTheTimeout]) {
+for (const wait of adapter === 'pg_client' ? [] : [waitForTimeout, blockUntilTimeout]) {
   test(`a holder writes nothing after the idle timeout: ${wait.name}`, async (t) => {
     const { db, send, lock } = await open(t);
     const other = await locks.acquire(`${t.name} other`);
     const stale = fenced(db, lock, async (tx) => {
       await send(tx, IDLE_TIMEOUT);
       await wait();
-      if (wait === pauseUntilTheTimeout) await send(tx, write('stale')).catch(() => send(tx, write('stale'))).catch(nothing);
+      if (wait === blockUntilTimeout) await send(tx, write('stale')).catch(() => send(tx, write('stale'))).catch(nothing);
       await sleep(100);
       // This reconnects each connection of the pool. postgres.js 3 can report the old error to one of these statements.
       const traffic = Array.from({ length: 10 }, () => send(db, 'SELECT 1 FROM pg_sleep(0.2)').catch(nothing));

@@ -54,7 +54,7 @@ const options = {
 };
 
 /** @returns {Promise<import('plumeria').Client>} */
-async function connectUntilItWorks() {
+async function connectWithRetry() {
   for (;;) {
     try {
       return await connect(options);
@@ -69,7 +69,7 @@ async function connectUntilItWorks() {
   }
 }
 
-const client = connectUntilItWorks();
+const client = connectWithRetry();
 /**
  * Ends the callback of each held set, and waits for its request.
  * @type {Map<string, () => Promise<void>>}

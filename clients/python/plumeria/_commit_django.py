@@ -33,14 +33,14 @@ def install() -> None:
     # Django lists only the calling thread's connections, but under `async_to_sync` the
     # transaction is on another thread. Avoid isinstance(), which would evaluate lazy
     # objects.
-    for candidate in gc.get_objects() + _connections_of_thread():
+    for candidate in gc.get_objects() + _thread_connections():
         if issubclass(type(candidate), base.BaseDatabaseWrapper):
             wrappers = getattr(candidate, "execute_wrappers", None)
             if wrappers is not None and _DjangoWrapper not in map(type, wrappers):
                 _wrap_django_connection(candidate)
 
 
-def _connections_of_thread() -> list[Any]:
+def _thread_connections() -> list[Any]:
     """Unlike `gc.get_objects`, this finds connections even after `gc.freeze`."""
     connections = importlib.import_module("django.db").connections
     # Listing them would load the settings, which may not be ready.
@@ -85,12 +85,12 @@ class _DjangoWrapper:
         result = execute(sql, params, many, context)
         for statement in statements:
             if acquisitions and statement.may_access_data():
-                self._add_uses(connection, statement, acquisitions)
+                self._add_acquisitions(connection, statement, acquisitions)
             elif self._transaction is not None:
                 self._transaction.follow_savepoints(statement)
         return result
 
-    def _add_uses(
+    def _add_acquisitions(
         self,
         connection: Any,
         statement: Statement,

@@ -70,7 +70,7 @@ def _end_unless_in_use(session: Session) -> bool:
     return True
 
 
-class _LastStep:
+class _SessionFinalizer:
     """Ends the sessions on destruction, when no other thread is running Python code."""
 
     def __init__(self) -> None:
@@ -91,7 +91,7 @@ class _LastStep:
 @atexit.register
 def _at_exit() -> None:
     # The interpreter empties sys.modules right after it has stopped all daemon threads.
-    sys.modules["plumeria._last_step"] = _LastStep()  # type: ignore[assignment]
+    sys.modules["plumeria._last_step"] = _SessionFinalizer()  # type: ignore[assignment]
     for session in list(sessions):
         if isinstance(session.hook, HookThread):
             _end_unless_in_use(session)

@@ -51,12 +51,12 @@ def check_runs_at_once(function: Callable[..., object]) -> None:
 
 def check_can_decorate(function: Callable[..., object]) -> None:
     """Also rejects a registered task, which its workers would call without the lock."""
-    _check_is_no_task(function)
+    _reject_task(function)
     # Only the outermost function counts, because a wrapper may consume a generator.
     check_runs_at_once(function)
 
 
-def _check_is_no_task(function: object) -> None:
+def _reject_task(function: object) -> None:
     if any(map(_is_task, _layers(function))):
         raise TypeError(
             "workers would run this task without the lock; "
@@ -125,7 +125,7 @@ def has_finished[R](
 
 def check_is_coroutine(function: Callable[..., object]) -> None:
     """Rejects a function that an asynchronous decorator cannot await."""
-    _check_is_no_task(function)
+    _reject_task(function)
     if not any(map(inspect.iscoroutinefunction, (function, inspect.unwrap(function)))):
         check_runs_at_once(function)
         raise TypeError(

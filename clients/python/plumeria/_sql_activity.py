@@ -31,7 +31,7 @@ def before_block(
     dialect: Dialect, presentations: list[Presentation]
 ) -> Steps[int | None]:
     """Returns the activity count of an idle transaction, or None to skip the check."""
-    if dialect == "sqlite" or any(map(_allows_it, presentations)):
+    if dialect == "sqlite" or any(map(_allows_unused_transaction, presentations)):
         return None
     number = next(_numbers)
     is_sampled = number <= _FIRST or number % _INTERVAL == 0
@@ -75,7 +75,7 @@ def after_block(
         )
 
 
-def _allows_it(presentation: Presentation) -> bool:
+def _allows_unused_transaction(presentation: Presentation) -> bool:
     # A revoke hook often has nothing to write, and has no way to declare that.
     is_hook = isinstance(presentation.held, Revocation)
     return is_hook or bool(getattr(presentation.held, "_allowed", 0) & NO_TABLE.bit)

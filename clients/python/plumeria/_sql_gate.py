@@ -33,7 +33,7 @@ def _cancellations(task: asyncio.Task[Any] | None) -> int:
     return task.cancelling() if task else 0
 
 
-async def _ends_within(work: Coroutine[Any, Any, None], seconds: float) -> bool:
+async def _finishes_within(work: Coroutine[Any, Any, None], seconds: float) -> bool:
     try:
         await asyncio.wait_for(work, seconds)
     except TimeoutError:
@@ -106,15 +106,15 @@ class Gate:
         """Stops the remaining statements after a failure or cancellation."""
         if canceller.can_block_loop():
             # We cannot cancel, so statements must finish or lose their socket.
-            if not await _ends_within(self._wait_for_others(), CLOSE_DELAY):
+            if not await _finishes_within(self._wait_for_others(), CLOSE_DELAY):
                 canceller.disconnect()
                 self.cause_of_disconnect = error
-                await _ends_within(self._wait_for_others(), CLOSE_DELAY)
+                await _finishes_within(self._wait_for_others(), CLOSE_DELAY)
         elif isinstance(error, Exception):
             # Cancelling kills entire tasks, so let short statements finish first.
-            await _ends_within(self._wait_for_others(), CANCEL_DELAY)
+            await _finishes_within(self._wait_for_others(), CANCEL_DELAY)
 
-        if await _ends_within(self._cancel_others(canceller), CANCEL_TIMEOUT):
+        if await _finishes_within(self._cancel_others(canceller), CANCEL_TIMEOUT):
             return
 
         # The cancellation has timed out, and the lock is still held while we wait.

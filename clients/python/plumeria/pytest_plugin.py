@@ -60,7 +60,7 @@ def plumeria_client(plumeria_cluster: Cluster) -> Iterator[Client]:
     """A `Client` for `plumeria_cluster`."""
     with contextlib.suppress(Unavailable), Client(plumeria_cluster.endpoints) as client:
         yield client
-        if not plumeria_cluster._is_complete():
+        if not plumeria_cluster._all_members_running():
             # Without a primary, `close` would wait for a whole lease.
             client._session.detach_session()
 

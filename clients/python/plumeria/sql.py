@@ -138,7 +138,7 @@ class fenced:
                 handle = self._block.__enter__()
                 break
             except Exception as error:
-                if not _begins_again(error, conflicts):
+                if not _should_retry(error, conflicts):
                     raise
         self._fenced_transaction = FencedTransaction(self._connection)
         return handle
@@ -158,7 +158,7 @@ class fenced:
                 handle = await self._async_block.__aenter__()
                 break
             except Exception as error:
-                if not _begins_again(error, conflicts):
+                if not _should_retry(error, conflicts):
                     raise
         self._fenced_transaction = FencedTransaction(self._connection)
         return handle
@@ -176,7 +176,7 @@ class fenced:
             warnings.warn(message, RuntimeWarning, stacklevel=2)
 
 
-def _begins_again(error: Exception, conflicts: Iterator[int]) -> bool:
+def _should_retry(error: Exception, conflicts: Iterator[int]) -> bool:
     """Whether to retry an error raised before the `with` block. Counts conflicts."""
     if steps.is_conflict(error):
         return next(conflicts) < _ATTEMPTS_MAX

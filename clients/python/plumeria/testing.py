@@ -129,7 +129,7 @@ class Cluster:
         """Like the `lose_locks` function."""
         lose_locks(client)
 
-    def _is_complete(self) -> bool:
+    def _all_members_running(self) -> bool:
         """Whether all members are running."""
         return self._process.returncode is None and not self._stopped_members
 

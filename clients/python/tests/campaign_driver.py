@@ -210,12 +210,12 @@ def enter(key: str, name: str, mode: str, timeout_ms: str, hold_ms: str = "-1") 
         with lock as held:
             work(held)
 
-    return run_block(key, run)
+    return run_section(key, run)
 
 
 def job(key: str, name: str, period_ms: str) -> str:
     period = int(period_ms) / 1000
-    return run_block(
+    return run_section(
         key,
         lambda work: client.run_once(
             name, work, period=period, retry=True, **options()
@@ -223,7 +223,7 @@ def job(key: str, name: str, period_ms: str) -> str:
     )
 
 
-def run_block(
+def run_section(
     key: str, run: Callable[[Callable[[plumeria.Held], None]], object]
 ) -> str:
     """Has `run` start a critical section, which executes commands until `release` or

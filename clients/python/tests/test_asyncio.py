@@ -105,7 +105,7 @@ def test_a_task_learns_of_a_loss(name):
     run(test)
 
 
-def test_tries_timeouts_sets_and_nested_blocks(other, name):
+def test_tries_timeouts_sets_and_nested_sections(other, name):
     async def test(client):
         lock = client.lock(name, timeout=0.2)
         with other.lock(name):

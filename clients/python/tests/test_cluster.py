@@ -49,7 +49,7 @@ def test_a_timeout_limits_the_search_for_a_primary(closed_port, name):
         waiter.result(TIMEOUT)
 
 
-def test_variables_are_read_as_env_files_leave_them(cluster, monkeypatch):
+def test_environment_variables_tolerate_env_file_formatting(cluster, monkeypatch):
     monkeypatch.setenv("LOCK_ENDPOINTS", f'\ufeff"{cluster.endpoints[0]}, "\r')
     with plumeria.Client() as client:
         client.connect()

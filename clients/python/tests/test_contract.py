@@ -15,7 +15,7 @@ import plumeria
 from plumeria.testing import Cluster
 
 
-def test_the_option_of_a_lock_overrides_that_of_its_client(client, name):
+def test_a_lock_option_overrides_the_client_option(client, name):
     def tokens(lock):
         return {lock(lambda: lock.held.token)() for _ in range(3)}
 
@@ -82,7 +82,7 @@ def test_a_forked_child_stays_with_the_cluster_of_its_parent(script):
         assert program.finish() == ["unavailable"]
 
 
-def test_a_close_waits_for_the_tasks_that_run_blocks_and_jobs(name):
+def test_close_waits_for_tasks_that_run_sections_and_jobs(name):
     steps = []
 
     async def work(held):
@@ -109,14 +109,14 @@ def test_a_close_waits_for_the_tasks_that_run_blocks_and_jobs(name):
     asyncio.run(main())
 
 
-def test_a_close_inside_a_block_does_not_wait_for_that_block(other, name):
+def test_close_inside_a_section_does_not_wait_for_that_section(other, name):
     client = plumeria.Client(lease=3600)
     with pytest.raises(plumeria.LockLost), client.lock(name):
         client.close()
         assert is_free(other, name)
 
 
-def test_a_thread_that_closes_keeps_the_promise_to_an_ended_thread(other, name):
+def test_close_honours_the_validity_guaranteed_to_an_exited_thread(other, name):
     client = plumeria.Client(lease=3600)
     lock = client.lock(name)
     (taker := threading.Thread(target=lock.acquire)).start()
@@ -163,7 +163,7 @@ def test_a_close_does_not_wait_for_a_generator_that_no_other_code_can_resume(scr
     assert program.finish() == ["thread", "task"]
 
 
-def test_a_program_can_join_all_threads_while_its_client_is_open(script):
+def test_an_application_can_join_all_threads_while_its_client_is_open(script):
     program = script("""
         import logging
 
@@ -271,7 +271,7 @@ def test_a_closed_client_leaves_no_descriptor_for_a_daemon_to_close(script):
     assert program.finish() == [str(TOKIO_SOCKETS), "0"]
 
 
-def test_the_thread_of_a_hook_has_no_descriptor_that_could_outlive_a_close(script):
+def test_a_hook_thread_has_no_descriptor_that_could_outlive_close(script):
     program = script(f"""{FIRST_USE}
         import contextlib, stat
 
@@ -385,7 +385,7 @@ def test_entering_a_closed_client_logs_a_warning(client, caplog):
 
 
 @pytest.mark.parametrize("kind", [plumeria.Client, plumeria.AsyncClient])
-def test_an_argument_of_the_wrong_type_is_named(kind):
+def test_an_argument_of_the_wrong_type_is_named_in_the_error(kind):
     for key in ["cache", "lease", "lock_delay", "connect_timeout"]:
         with pytest.raises(TypeError, match=f"^{key} must be .*, not 'no'"):
             kind(**{key: "no"})

@@ -194,7 +194,7 @@ def test_an_exception_from_another_thread_ends_a_wait(
     until(lambda: is_free(other, name))
 
 
-def test_a_block_inside_a_lost_one_in_a_generator_fails_after_a_lease(
+def test_a_section_nested_in_a_stale_one_in_a_generator_fails_after_a_lease(
     cluster: Cluster, name: str
 ) -> None:
     @contextlib.contextmanager
@@ -211,7 +211,7 @@ def test_a_block_inside_a_lost_one_in_a_generator_fails_after_a_lease(
     assert "gave up waiting" in errors[0]
 
 
-def test_a_child_task_of_a_lost_block_fails_after_a_lease(
+def test_a_child_task_of_a_stale_section_fails_after_a_lease(
     cluster: Cluster, name: str
 ) -> None:
     results: list[BaseException | None] = []
@@ -240,7 +240,7 @@ def test_an_acquire_warns_of_a_dropped_lock_object(
     assert not lock.acquire(blocking=False) and "garbage-collected" in caplog.text
 
 
-def test_a_late_read_of_a_token_that_a_waiter_has_got_gives_zero(
+def test_a_late_token_read_returns_zero_if_a_waiter_already_has_the_token(
     name: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def main() -> None:

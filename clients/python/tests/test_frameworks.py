@@ -210,14 +210,14 @@ def outcome(app, task_id):
     return read(task_id)["result"]
 
 
-def test_celery_children_that_end_after_each_task_leave_no_lock(shop, broker):
+def test_celery_children_that_exit_after_each_task_leave_no_lock(shop, broker):
     send = start_celery(shop, broker, "--concurrency=2 --max-tasks-per-child=1")
     for _ in range(4):
         assert send("ship_unless_busy")() == "ran"
         shop.await_free_lock()
 
 
-def test_a_lock_decorator_above_that_of_a_task_queue_is_rejected(client, name):
+def test_a_lock_decorator_above_a_task_queue_decorator_is_rejected(client, name):
     celery = importlib.import_module("celery")
     app = celery.Celery(set_as_current=False)
     huey = importlib.import_module("huey").MemoryHuey(immediate=True)
@@ -302,7 +302,7 @@ PATCHES = {
 
 
 @pytest.mark.parametrize("patch", PATCHES)
-def test_the_greenlet_that_logs_holds_nothing_up(script, patch):
+def test_the_logging_greenlet_blocks_nothing(script, patch):
     program = script(f"""
         import logging, warnings
         logging.disable()
@@ -323,7 +323,7 @@ def test_the_greenlet_that_logs_holds_nothing_up(script, patch):
 
 
 @pytest.mark.parametrize("patch", ["gevent", "eventlet"])
-def test_a_new_greenlet_with_the_id_of_an_ended_one_does_not_reenter(script, patch):
+def test_a_new_greenlet_that_reuses_a_finished_ones_id_does_not_reenter(script, patch):
     program = script(f"""
         import logging, warnings
         logging.disable()
@@ -347,7 +347,9 @@ def test_a_new_greenlet_with_the_id_of_an_ended_one_does_not_reenter(script, pat
     assert program.finish() == ["True True", "None False"]
 
 
-def test_a_thread_keeps_the_rlock_of_its_ended_greenlet_without_a_patch(client, name):
+def test_without_monkey_patching_a_thread_keeps_the_rlock_of_its_finished_greenlet(
+    client, name
+):
     # Each greenlet has its own context variables.
     lock = client.rlock(name, allow=["event-loop"])
     assert importlib.import_module("greenlet").greenlet(lock.acquire).switch()
@@ -455,7 +457,9 @@ async def answer(chat, held):
 
 
 @pytest.mark.parametrize("is_async", [True, False])
-def test_a_streamed_answer_has_its_lock_until_its_end_or_a_disconnect(shop, is_async):
+def test_a_streamed_response_holds_its_lock_until_it_finishes_or_the_client_disconnects(
+    shop, is_async
+):
     text = ANSWER + example(GUIDE, "StreamingResponse")
     if not is_async:
         text = text.replace("async def answer", "def answer")
@@ -586,7 +590,7 @@ EAGER_TASK = """
 """
 
 
-def test_only_the_eager_mode_of_celery_turns_the_error_into_a_warning(script):
+def test_only_celery_eager_mode_turns_the_error_into_a_warning(script):
     output = script(EAGER_TASK).finish()
     assert (output.count("plumeria WARNING"), output[-1]) == (1, "[(1,)]")
 

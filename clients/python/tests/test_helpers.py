@@ -73,7 +73,9 @@ def test_a_lost_session_stays_the_cause_after_the_client_has_dropped_it(
                 pass
 
 
-def test_the_scripts_of_the_environment_come_before_the_path(tmp_path, monkeypatch):
+def test_the_environments_scripts_directory_is_searched_before_path(
+    tmp_path, monkeypatch
+):
     (tmp_path / "lock-server").symlink_to(shutil.which("lock-server"))
     monkeypatch.setattr(sysconfig, "get_path", {"scripts": str(tmp_path)}.get)
     assert find_program("lock-server") == str(tmp_path / "lock-server")
@@ -87,14 +89,14 @@ def test_the_fixture_serves_clients_without_endpoints(plumeria_client, name):
         assert not other.lock(name).acquire(blocking=False)
 
 
-def test_a_test_cluster_names_why_it_does_not_start():
+def test_a_test_cluster_reports_why_it_fails_to_start():
     with pytest.raises(plumeria.PlumeriaError, match="'no-such-server' was not found"):
         Cluster(program="no-such-server")
     with pytest.raises(plumeria.PlumeriaError, match="--replicas"):
         Cluster(10)
 
 
-def test_a_test_cluster_ends_with_a_killed_program(script):
+def test_a_test_cluster_exits_when_its_parent_process_is_killed(script):
     program = script("""
         import plumeria.testing
         cluster = plumeria.testing.Cluster()
@@ -148,7 +150,7 @@ def run_pytest(directory, text, *options):
     return subprocess.run(command, cwd=directory, capture_output=True, text=True).stdout
 
 
-def test_a_fixture_of_a_module_can_use_a_shared_cluster(tmp_path):
+def test_a_module_scoped_fixture_can_use_a_shared_cluster(tmp_path):
     text = """
 @pytest.fixture(scope="module")
 def held(plumeria_cluster):
@@ -168,7 +170,7 @@ def test_four(plumeria_cluster): pass
     ), output
 
 
-def test_a_decorator_from_the_import_reaches_no_other_cluster(tmp_path):
+def test_a_decorator_applied_at_import_time_reaches_no_other_cluster(tmp_path):
     text = """
 job = plumeria.Client().lock("a")(lambda: None)
 def test_with(plumeria_cluster):

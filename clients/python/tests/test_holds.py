@@ -30,7 +30,7 @@ def worker():
         yield pool.submit
 
 
-def test_a_thread_that_entered_a_suspended_block_waits_for_it(client, name, worker):
+def test_a_thread_that_entered_a_suspended_section_waits_for_it(client, name, worker):
     first, second = dependency(client.lock(name)), dependency(client.lock(name))
     worker(next, first).result(TIMEOUT)
     waiting = worker(next, second)
@@ -40,7 +40,7 @@ def test_a_thread_that_entered_a_suspended_block_waits_for_it(client, name, work
 
 
 @pytest.mark.parametrize("kind", ["semaphore", "shared"])
-def test_each_block_of_one_object_ends_its_own_hold_on_any_thread(
+def test_each_section_of_one_lock_object_ends_its_own_hold_on_any_thread(
     client, name, worker, kind
 ):
     lock = client.semaphore(name, 3)
@@ -54,7 +54,7 @@ def test_each_block_of_one_object_ends_its_own_hold_on_any_thread(
     assert [held.valid for held in holds] == [False, False, True]
 
 
-def test_the_block_of_an_rlock_or_an_exit_stack_may_end_elsewhere(client, name):
+def test_the_section_of_an_rlock_or_an_exit_stack_may_end_elsewhere(client, name):
     block = dependency(client.rlock(name))
     held = next(block)
     elsewhere(next, block, None)
@@ -65,13 +65,13 @@ def test_the_block_of_an_rlock_or_an_exit_stack_may_end_elsewhere(client, name):
     assert not any(held.valid for held in locks.values())
 
 
-def test_an_rlock_does_not_join_the_suspended_block_of_a_plain_lock(client, name):
+def test_an_rlock_does_not_join_the_suspended_section_of_a_plain_lock(client, name):
     block = dependency(client.lock(name))
     next(block)
     assert not client.rlock(name).acquire(blocking=False)
 
 
-def test_a_release_never_ends_the_block_of_another_thread(client, name):
+def test_a_release_never_ends_another_threads_section(client, name):
     for lock in (client.lock(name), client.semaphore(name, 1), client.lock_all([name])):
         with lock:
             assert not elsewhere(lock.acquire, False)
@@ -80,7 +80,7 @@ def test_a_release_never_ends_the_block_of_another_thread(client, name):
             assert lock.locked() and caught.value.name == name
 
 
-def test_a_block_may_release_its_lock_and_acquire_it_again(client, name):
+def test_a_section_may_release_its_lock_and_acquire_it_again(client, name):
     lock = client.lock(name)
     with lock:
         lock.release()
@@ -88,7 +88,9 @@ def test_a_block_may_release_its_lock_and_acquire_it_again(client, name):
     assert not lock.locked()
 
 
-def test_a_block_that_has_released_its_lock_leaves_the_next_block_alone(client, name):
+def test_a_section_that_has_released_its_lock_leaves_the_next_section_alone(
+    client, name
+):
     lock = client.lock(name)
     block = dependency(lock)
     with pytest.raises(plumeria.NotHeld), lock:
@@ -116,7 +118,7 @@ def test_only_a_certain_deadlock_is_reported(client, name):
         client.run_once(name, lambda run: client.lock(name).acquire(), period=60)
 
 
-def test_a_block_that_was_entered_by_hand_or_ends_itself_is_no_deadlock(name):
+def test_a_section_entered_manually_or_ending_by_itself_is_not_a_deadlock(name):
     with plumeria.Client(lease=5) as client:
         lock = client.lock(name)
         lock.__enter__()
@@ -165,7 +167,7 @@ def test_an_acquire_in_another_task_belongs_to_the_calling_task(name):
     asyncio.run(main())
 
 
-def test_a_collected_generator_ends_its_block(client, name):
+def test_a_garbage_collected_generator_ends_its_section(client, name):
     block = dependency(client.lock(name))
     next(block)
     del block

@@ -74,7 +74,7 @@ def test_a_cancellation_ends_a_retry_loop_whose_lock_is_lost(
 
 
 @each_kind
-def test_cleanup_that_acquires_during_an_interrupt_hears_of_its_loss(
+def test_cleanup_that_acquires_during_an_interrupt_is_told_of_its_loss(
     client: plumeria.Client, name: str, kind: str
 ) -> None:
     async def clean_up() -> None:

@@ -40,7 +40,7 @@ def test_a_semaphore_admits_its_limit_with_a_slot_for_each_permit(client, other,
         thread.result(TIMEOUT)
 
 
-def test_a_permit_that_does_not_fit_fails_a_try_and_a_timeout(client, name):
+def test_try_and_timed_acquire_fail_when_the_permit_does_not_fit(client, name):
     semaphore = client.semaphore(name, 3, weight=2, timeout=BRIEF)
     with contextlib.ExitStack() as stack:
         stack.enter_context(client.lock(name))
@@ -53,7 +53,7 @@ def test_a_permit_that_does_not_fit_fails_a_try_and_a_timeout(client, name):
     assert semaphore.acquire(blocking=False)
 
 
-def test_another_thread_must_name_the_permit_that_it_releases(client, name):
+def test_another_thread_must_specify_which_permit_it_releases(client, name):
     semaphore = client.semaphore(name, 2)
     first, second = [semaphore.acquire() and semaphore.held for _ in "ab"]
     with pytest.raises(plumeria.NotHeld, match="pass the permit"):
@@ -73,7 +73,7 @@ def test_a_maximum_hold_ends_a_permit(other, name):
                     assert second.token > first.token
 
 
-def test_a_permit_is_invalid_in_a_child_and_goes_back_at_exit(script, client, name):
+def test_a_permit_is_invalid_in_a_child_and_is_released_at_exit(script, client, name):
     program = script("""
         semaphore = plumeria.Client(lease=3600).semaphore(NAME, 1)
         semaphore.acquire()
@@ -187,14 +187,14 @@ def test_a_job_that_cannot_run_does_not_use_its_period(client, name):
     assert client.run_once(name, repr, **ONCE).status == "ran"
 
 
-def test_an_annotation_of_a_job_can_use_a_name_that_is_not_imported(client, name):
+def test_a_job_annotation_can_use_a_name_that_is_not_imported(client, name):
     def job(run: OnlyForTypeCheckers):  # noqa: F821
         return 7
 
     assert client.run_once(name, job, **ONCE).value == 7
 
 
-def test_a_decorator_can_supply_further_arguments_of_a_job(client, name):
+def test_a_decorator_can_supply_extra_job_arguments(client, name):
     def job(run, factor):
         return factor
 
@@ -228,6 +228,6 @@ def test_a_job_that_another_schedule_blocks_logs_a_warning(client, name, caplog)
     assert quiet not in caplog.text
 
 
-def test_a_period_that_is_no_number_is_named(client):
+def test_a_non_numeric_period_is_named_in_the_error(client):
     with pytest.raises(TypeError, match="the period must be a number of seconds"):
         client.run_once("a", never, period="1h")

@@ -63,7 +63,7 @@ def distant(cluster):
         yield f"127.0.0.1:{listener.getsockname()[1]}"
 
 
-def test_polls_with_a_timeout_of_zero_get_each_event(distant, other, name):
+def test_zero_timeout_polls_get_each_event(distant, other, name):
     with plumeria.Client(distant) as client:
         watch = client.watch(name)
         assert until(lambda: watch.poll(0)).kind == "state"
@@ -129,7 +129,7 @@ def test_a_watch_reads_the_state_again_if_an_interrupt_drops_a_change(client, na
         assert (event.kind, event.lock.value) == ("state", "here")
 
 
-def test_a_watch_of_a_prefix_keeps_the_state(client, name):
+def test_a_prefix_watch_keeps_the_state(client, name):
     with client.lock(name + "/a", cache=False):
         watch = client.watch(name + "/", prefix=True)
         assert next(watch) == plumeria.WatchEvent("state", None)
@@ -179,7 +179,7 @@ def test_a_signal_handler_that_ends_a_wait_loses_no_event(script):
     assert program.finish() == ["granted"]
 
 
-def test_a_watch_reports_the_loss_of_its_session_and_goes_on(script, client, name):
+def test_a_watch_reports_a_lost_session_and_continues(script, client, name):
     program = script("""
         client = plumeria.Client(lease=2)
         client.lock(NAME + "/alive").acquire()

@@ -79,7 +79,7 @@ def test_a_deadlock_marks_its_span_and_a_lock_in_use_does_not(name):
     assert waits["lock", "test/", "timeout"].count == 1
 
 
-def test_an_export_has_the_current_uses_and_those_that_have_just_ended(name):
+def test_an_export_includes_current_and_just_finished_acquisitions(name):
     telemetry = Telemetry()
 
     def count(what):
@@ -104,7 +104,7 @@ def test_an_export_has_the_current_uses_and_those_that_have_just_ended(name):
     asyncio.run(main())
 
 
-def test_a_hook_for_spans_can_neither_fail_a_call_nor_hide_its_error(name, caplog):
+def test_a_span_hook_can_neither_fail_a_call_nor_hide_its_error(name, caplog):
     def listener(event):
         pass
 

@@ -29,7 +29,7 @@ def test_a_cached_lock_keeps_its_token_until_another_client_takes_it(
         assert third.token > first.token
 
 
-def test_a_lock_in_use_fails_a_try_and_a_timeout(client, other, name):
+def test_try_and_timed_acquire_fail_when_the_lock_is_in_use(client, other, name):
     with client.lock(name):
         assert not other.lock(name).acquire(blocking=False)
         assert not other.lock(name).acquire(timeout=BRIEF)
@@ -85,7 +85,7 @@ def test_an_object_that_holds_nothing_releases_nothing(client, name):
         assert held.valid
 
 
-def test_leaving_the_block_of_a_lost_lock_raises(client, name):
+def test_leaving_a_section_whose_lock_is_lost_raises(client, name):
     with pytest.raises(plumeria.LockLost, match=name), client.lock(name) as held:
         assert not held.wait_lost(0.05)
         force(name)
@@ -108,7 +108,7 @@ def test_a_loss_hides_no_other_exception(client, name, raised, seen):
     assert raised in (caught.type, type(caught.value.__context__))
 
 
-def test_the_exit_of_a_lost_block_leaves_the_next_holder_alone(client, name):
+def test_exiting_a_stale_section_leaves_the_next_holder_alone(client, name):
     lock, inside, done = client.lock(name, max_hold=0.1), [], threading.Event()
 
     def next_user():
@@ -243,7 +243,7 @@ def test_the_hook_succeeds_before_another_client_gets_the_lock(other, name, capl
     assert "disk full" in caplog.text
 
 
-def test_a_close_runs_the_hook_and_ends_its_thread(name):
+def test_close_runs_the_hook_and_stops_its_thread(name):
     flushed, threads = [], set(threading.enumerate())
     with plumeria.Client(on_revoke=lambda lock: flushed.append(lock.name)) as client:
         assert client.lock(name).acquire()
@@ -251,7 +251,7 @@ def test_a_close_runs_the_hook_and_ends_its_thread(name):
     until(lambda: set(threading.enumerate()) <= threads)
 
 
-def test_a_close_ends_waiters_and_later_calls(client, other, name):
+def test_close_fails_waiters_and_later_calls(client, other, name):
     with other.lock(name):
         waiter = in_thread(client.lock(name).acquire)
         until(lambda: other.inspect(name).waiters)
@@ -267,7 +267,7 @@ def test_a_close_ends_waiters_and_later_calls(client, other, name):
             call()
 
 
-def test_a_pickled_client_is_another_holder(client, name):
+def test_a_pickled_client_is_a_separate_holder(client, name):
     with client.lock(name), pickle.loads(pickle.dumps(client)) as copy:
         assert not copy.lock(name).acquire(blocking=False)
 
@@ -368,12 +368,12 @@ def test_a_wrong_argument_is_named(client, call, cause):
         lambda _, name: plumeria.Client(name=name),
     ],
 )
-def test_a_name_of_another_type_is_named(client, call):
+def test_a_non_string_name_is_reported_in_the_error(client, call):
     with pytest.raises(TypeError, match=r"name must be a str, not UUID$"):
         call(client, uuid.uuid4())
 
 
-def test_durations_read_as_in_the_shared_table():
+def test_durations_are_formatted_as_in_the_shared_table():
     table = pathlib.Path(__file__).parents[3] / "spec/durations.txt"
     lines = table.read_text().splitlines()
     rows = [line.split(" ", 1) for line in lines if line and line[0] != "#"]
@@ -388,7 +388,7 @@ def test_without_a_server_the_error_says_what_to_check():
         plumeria.Client("127.0.0.1:1", connect_timeout=0.2).connect()
 
 
-def test_an_error_repeats_a_mistyped_path_but_no_secret():
+def test_an_error_shows_a_mistyped_path_but_no_secret():
     table = pathlib.Path(__file__).parents[3] / "spec/secrets.txt"
     files = dict.fromkeys(["tls_cert", "tls_key", "tls_ca"], "/dev/null")
 

@@ -59,7 +59,7 @@ def test_unfinished_work_can_be_allowed(cluster, client, name):
     asyncio.run(main())
 
 
-def test_a_lock_above_a_context_manager_is_rejected(client, name):
+def test_a_lock_decorator_above_a_context_manager_is_rejected(client, name):
     @contextlib.contextmanager
     def opened(_run=None):
         yield
@@ -135,7 +135,7 @@ def test_a_fence_rejects_an_old_library(
         _sql_versions.check_version(db)
 
 
-def test_a_blocking_block_on_an_event_loop_fails_and_does_not_hang(client):
+def test_a_sync_with_statement_on_an_event_loop_fails_instead_of_hanging(client):
     async def request(lock):
         with lock("a"):
             await asyncio.sleep(0)
@@ -173,12 +173,12 @@ def test_only_a_wait_that_blocks_an_event_loop_warns(client, other, warnings):
 
 
 @pytest.mark.parametrize("allow", ["no-table", ["no-tables"], [None], True])
-def test_a_wrong_name_of_a_warning_is_refused(client, allow):
+def test_an_unknown_warning_name_is_rejected(client, allow):
     with pytest.raises(plumeria.InvalidArgument, match="no-table"):
         client.lock("a", allow=allow)
 
 
-def test_a_template_is_rejected_and_a_function_makes_the_name(client):
+def test_a_name_template_is_rejected_but_a_name_function_works(client):
     def holders(id):
         return [len(client.inspect(f"orders/{it}").holders) for it in (id, "{id}")]
 
@@ -202,7 +202,7 @@ def test_a_template_is_rejected_and_a_function_makes_the_name(client):
         client.lock(lambda id: id)(holders)(9)
 
 
-def test_a_function_makes_the_name_for_a_coroutine(cluster):
+def test_a_name_function_works_for_a_coroutine(cluster):
     async def main():
         async with plumeria.AsyncClient(cluster.endpoints) as client:
 

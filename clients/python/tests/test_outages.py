@@ -67,7 +67,9 @@ def test_a_fenced_transaction_never_waits_while_it_is_open(
     assert statements.count("BEGIN IMMEDIATE") == 2
 
 
-def test_only_the_reads_of_the_program_need_its_confirmation(own_cluster, client):
+def test_only_validity_checks_by_the_application_require_confirmation(
+    own_cluster, client
+):
     db = sqlite3.connect(":memory:")
     create_table(db)
     locks = client.lock_all(["a", "b"], **GRACE)
@@ -89,7 +91,7 @@ def test_only_the_reads_of_the_program_need_its_confirmation(own_cluster, client
         locks.confirm()
 
 
-def test_a_nested_use_waits_for_the_outer_one_and_does_not_end_its_work(
+def test_a_nested_acquisition_waits_for_the_outer_one_and_does_not_end_its_work(
     own_cluster, client, name
 ):
     with (
@@ -109,7 +111,7 @@ def test_a_nested_use_waits_for_the_outer_one_and_does_not_end_its_work(
         until(lambda: held.valid)
 
 
-def test_ctrl_c_ends_each_wait_and_only_the_end_of_a_block_releases(
+def test_ctrl_c_interrupts_every_wait_but_only_section_exit_releases(
     own_cluster, client, script
 ):
     program = script(f"""{START}
@@ -160,7 +162,7 @@ def test_ctrl_c_ends_each_wait_and_only_the_end_of_a_block_releases(
     program.kill()
 
 
-def test_a_task_waits_at_the_end_of_its_block_unless_it_fails_or_is_cancelled(
+def test_a_task_waits_at_section_exit_unless_it_fails_or_is_cancelled(
     own_cluster,
 ):
     async def main(client):
@@ -241,7 +243,7 @@ def test_a_child_cannot_confirm_and_its_parent_exits_after_the_outage(
     assert client.lock(name).acquire(timeout=TIMEOUT)
 
 
-def test_a_process_exits_during_an_outage_after_its_block_has_failed(
+def test_a_process_exits_during_an_outage_after_its_section_has_failed(
     own_cluster, script
 ):
     program = script(f"""{START}
@@ -254,7 +256,7 @@ def test_a_process_exits_during_an_outage_after_its_block_has_failed(
     assert program.process.wait(TIMEOUT) == 3
 
 
-def test_a_wrong_grace_is_named(other, name):
+def test_an_invalid_grace_period_is_named_in_the_error(other, name):
     with pytest.raises(plumeria.InvalidArgument, match="outage_grace"):
         other.lock(name, outage_grace=-1)
     with pytest.raises(TypeError, match="outage_grace"):

@@ -178,7 +178,7 @@ ENDINGS = {
 
 
 @pytest.mark.parametrize("ending", ENDINGS)
-def test_a_program_that_ends_gives_its_locks_back(script, client, name, ending):
+def test_a_process_gives_its_locks_back_on_exit(script, client, name, ending):
     text = ENDINGS[ending].strip()
     program = script(f"""
         client = plumeria.Client(lease=3600)
@@ -188,7 +188,7 @@ def test_a_program_that_ends_gives_its_locks_back(script, client, name, ending):
     assert is_free(client, name)
 
 
-def test_a_program_ends_while_daemon_threads_wait_in_native_code(script, client, name):
+def test_a_process_exits_while_daemon_threads_wait_in_native_code(script, client, name):
     with client.lock(name):
         program = script("""
             class SlowExit:
@@ -215,7 +215,7 @@ def test_a_program_ends_while_daemon_threads_wait_in_native_code(script, client,
         assert program.finish() == []
 
 
-def test_a_program_that_ends_runs_its_hook(script, client, name):
+def test_a_process_runs_its_hook_on_exit(script, client, name):
     program = script("""
         client = plumeria.Client(lease=3600, on_revoke=lambda lock: print(lock.name))
         with client.lock(NAME):
@@ -225,7 +225,7 @@ def test_a_program_that_ends_runs_its_hook(script, client, name):
     assert is_free(client, name)
 
 
-def test_ctrl_c_ends_a_wait_and_leaves_the_queue(script, client, name):
+def test_ctrl_c_interrupts_a_wait_and_leaves_the_queue(script, client, name):
     with client.lock(name):
         program = script("""
             import signal
@@ -255,7 +255,7 @@ def test_a_call_that_keeps_the_gil_loses_no_lock(script):
     assert program.finish() == ["True"]
 
 
-def test_the_first_error_of_its_kind_needs_no_import_as_during_the_exit():
+def test_raising_an_error_for_the_first_time_works_without_imports():
     program = """
 import sys, plumeria
 client = plumeria.Client()

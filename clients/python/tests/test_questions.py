@@ -22,7 +22,7 @@ def timeout_of(lock):
     return raised.value
 
 
-def named_timeout_of(lock):
+def timeout_with_holder(lock):
     """On a busy host, the lookup can time out."""
     errors = []
     until(lambda: errors.append(timeout_of(lock)) or errors[-1].holder)
@@ -31,7 +31,7 @@ def named_timeout_of(lock):
 
 def test_a_timeout_names_the_holder_and_has_left_the_queue(client, other, name):
     with client.lock(name):
-        error = named_timeout_of(other.lock(name, timeout=WAIT))
+        error = timeout_with_holder(other.lock(name, timeout=WAIT))
         assert error.holder == pickle.loads(pickle.dumps(error)).holder == FIRST
         assert str(error).endswith(
             f"; the holder is first (host {FIRST.host}, pid {FIRST.pid})"
@@ -43,17 +43,17 @@ def test_a_set_names_the_lock_that_conflicts(client, other, name):
     free, compatible, busy = (f"{name}/{letter}" for letter in "abc")
     with client.lock(compatible, shared=True), client.lock(busy):
         wanted = other.lock_all([free, busy], shared=[compatible], timeout=WAIT)
-        assert f"the holder of '{busy}' is first" in str(named_timeout_of(wanted))
+        assert f"the holder of '{busy}' is first" in str(timeout_with_holder(wanted))
 
 
 def test_a_semaphore_names_its_oldest_holder(client, other, name):
     with client.semaphore(name, 2), client.semaphore(name, 2):
-        error = named_timeout_of(other.semaphore(name, 2, timeout=WAIT))
+        error = timeout_with_holder(other.semaphore(name, 2, timeout=WAIT))
     assert error.holder == FIRST
     assert "the holders include first" in str(error)
 
 
-def test_a_try_and_a_local_holder_name_nobody(client, other, name):
+def test_errors_from_a_try_or_a_local_conflict_name_no_holder(client, other, name):
     with client.lock(name):
         assert timeout_of(other.lock(name, timeout=0)).holder is None
         local = []
@@ -66,7 +66,7 @@ def test_a_try_and_a_local_holder_name_nobody(client, other, name):
 
 def test_a_line_break_in_a_client_name_stays_out_of_the_message(other, name):
     with plumeria.Client(name="a\nb") as holder, holder.lock(name):
-        error = named_timeout_of(other.lock(name, timeout=WAIT))
+        error = timeout_with_holder(other.lock(name, timeout=WAIT))
     assert error.holder.client == "a\nb"
     assert "the holder is a?b" in str(error)
 

@@ -31,7 +31,9 @@ def on_new_thread(function):
 
 
 @pytest.mark.parametrize("take", [dependency, bare_dependency])
-def test_a_new_thread_with_the_id_of_an_ended_one_has_no_hold(client, name, take):
+def test_a_thread_that_reuses_an_exited_threads_id_does_not_own_the_lock(
+    client, name, take
+):
     def try_two_threads():
         """Returns None unless the OS gave both threads the same id."""
         lock = client.rlock(f"{name}/{uuid.uuid4()}")

@@ -32,7 +32,7 @@ def test_tooz(test, url):
     assert result.wasSuccessful(), (result.errors + result.failures)[0][1]
 
 
-def test_any_bytes_are_a_name_and_different_bytes_are_different_locks(url):
+def test_any_bytes_are_a_valid_name_and_different_bytes_are_different_locks(url):
     coordinator = get_coordinator(url + "?lease=30", b"me")
     coordinator.start()
     for name in (b"\xff\n", b"\xfe\n", b"%FF%0A"):
@@ -40,7 +40,7 @@ def test_any_bytes_are_a_name_and_different_bytes_are_different_locks(url):
     coordinator.stop()
 
 
-def test_errors_are_those_of_tooz(url, tmp_path, monkeypatch):
+def test_errors_use_tooz_exception_types(url, tmp_path, monkeypatch):
     with pytest.raises(tooz.ToozError, match="no option 'least'"):
         get_coordinator(url + "?least=3", b"me")
     monkeypatch.setenv("LOCK_ENDPOINTS", f"unix:{tmp_path}/none")

@@ -20,7 +20,7 @@ def park(client: Client, name: str) -> str:
         return held.transfer(within=HOUR)
 
 
-def test_a_claimed_lock_fences_and_passes_on(
+def test_a_claimed_lock_can_fence_and_be_transferred_again(
     client: Client, other: Client, name: str
 ) -> None:
     db = sqlite3.connect(":memory:")
@@ -44,7 +44,7 @@ def test_a_claimed_lock_fences_and_passes_on(
         assert last.token > held.token
 
 
-def test_the_sender_can_cancel_inside_its_block(client: Client, name: str) -> None:
+def test_the_sender_can_cancel_inside_its_section(client: Client, name: str) -> None:
     with client.lock(name) as held, client.claim(held.transfer(within=HOUR)) as back:
         assert back.valid and not held.valid
     until(lambda: is_free(client, name))
@@ -64,7 +64,7 @@ def test_a_release_after_a_transfer_leaves_a_later_holder_alone(
         lock.release()
 
 
-def test_a_release_for_others_does_not_choose_between_a_transfer_and_a_later_use(
+def test_release_by_another_thread_is_ambiguous_after_a_transfer_and_a_reacquire(
     client: Client, name: str
 ) -> None:
     lock = client.lock(name)
@@ -89,7 +89,7 @@ def test_a_transfer_needs_no_release(client: Client, name: str) -> None:
     assert reference() is None
 
 
-def test_a_refused_transfer_keeps_the_lock(client: Client, name: str) -> None:
+def test_a_rejected_transfer_keeps_the_lock(client: Client, name: str) -> None:
     def refuse(held: plumeria.Held, cause: str, within: float = HOUR) -> None:
         with pytest.raises(InvalidArgument, match=cause):
             held.transfer(within)
@@ -110,7 +110,9 @@ def test_a_refused_transfer_keeps_the_lock(client: Client, name: str) -> None:
     assert job.status == "ran"
 
 
-def test_a_wrong_ticket_is_named_but_not_shown(client: Client, name: str) -> None:
+def test_the_error_for_an_invalid_ticket_does_not_reveal_it(
+    client: Client, name: str
+) -> None:
     ticket = park(client, name)
     with pytest.raises(InvalidArgument, match="damaged"):
         client.claim(ticket[:-1])
@@ -139,7 +141,7 @@ def test_one_of_several_tasks_claims_after_the_hook(name: str) -> None:
     asyncio.run(main())
 
 
-def test_forked_children_draw_different_secrets(
+def test_forked_children_generate_different_secrets(
     script: Callable[[str], Script],
 ) -> None:
     program = script("""

@@ -12,7 +12,7 @@ use crate::engine::{Event, EventKind, Hook, Options, Sessions, Settings};
 use crate::hook::HookId;
 use crate::{Client, Error, blocking, listener};
 
-type Notice = Arc<dyn Fn() + Send + Sync>;
+type SessionLostCallback = Arc<dyn Fn() + Send + Sync>;
 
 /// Configures a client. Any setting you omit falls back to its `LOCK_` environment variable, if it has one.
 #[derive(Clone)]
@@ -21,8 +21,8 @@ pub struct Builder {
     options: Options,
     credentials: Option<String>,
     on_revoke: Option<Arc<dyn Fn(HookId) -> Hook + Send + Sync>>,
-    on_session_lost: Option<Notice>,
-    listener: Option<listener::Function>,
+    on_session_lost: Option<SessionLostCallback>,
+    listener: Option<listener::ListenerFn>,
     is_strict: bool,
 }
 
@@ -195,7 +195,7 @@ impl fmt::Debug for Builder {
     }
 }
 
-fn on_event(Event { kind, message }: &Event, on_session_lost: Option<&Notice>) {
+fn on_event(Event { kind, message }: &Event, on_session_lost: Option<&SessionLostCallback>) {
     if kind.is_warning() {
         tracing::warn!(target: "plumeria", event = kind.as_str(), "{message}");
     } else {

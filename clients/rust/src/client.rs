@@ -11,7 +11,7 @@ use crate::engine::{self, Held, ProcessLocal, Purpose, Session, Sessions, Wait, 
 use crate::guard::Guards;
 use crate::hook::HookId;
 use crate::listener::CurrentUse;
-use crate::request::{Plan, RequestOptions, What};
+use crate::request::{Plan, RequestOptions, Target};
 use crate::sql::Examination;
 use crate::{Async, Builder, Claim, Error, ErrorKind, Form, Guard, Request, State, Watch, nesting};
 
@@ -279,7 +279,8 @@ impl Client {
     #[inline]
     pub(crate) fn cached<F: Form>(&self, plan: &Plan<'_>) -> Option<Guard<F>> {
         let (inner, name, mode) = self.plain(plan)?;
-        let acquire = |session: &Session| session.caching(plan.options.cache).acquire_if_cached(name, mode);
+        let acquire =
+            |session: &Session| session.client_for_cache_option(plan.options.cache).acquire_if_cached(name, mode);
 
         // The first session is usually the only one, and reaching it needs no mutex.
         let first = inner.first.get();
@@ -300,7 +301,7 @@ impl Client {
     /// The request's only lock, if acquiring it needs no [`Held`].
     #[inline]
     fn plain<'a>(&self, plan: &Plan<'a>) -> Option<(&Inner, &'a str, Mode)> {
-        let (What::Lock(name, mode), None, Duration::ZERO) = (plan.what, plan.options.max_hold, plan.options.grace)
+        let (Target::Lock(name, mode), None, Duration::ZERO) = (plan.what, plan.options.max_hold, plan.options.grace)
         else {
             return None;
         };
@@ -331,13 +332,13 @@ impl Client {
         let limits = WaitLimits::new(wait, engine::outage_grace(grace)?);
         let mut ticket = None;
         let locks = match plan.what {
-            What::Lock(name, mode) => vec![(LockName::new(name).map_err(Error::invalid)?, mode)],
-            What::Set(names) => engine::Request::set(names)?,
-            What::Claim(Claim { ticket: parsed, fallback: Some((name, mode)), .. }) => {
+            Target::Lock(name, mode) => vec![(LockName::new(name).map_err(Error::invalid)?, mode)],
+            Target::Set(names) => engine::Request::set(names)?,
+            Target::Claim(Claim { ticket: parsed, fallback: Some((name, mode)), .. }) => {
                 ticket = Some(parsed.as_ref().map_err(Error::invalid)?);
                 vec![(LockName::new(name).map_err(Error::invalid)?, *mode)]
             }
-            What::Claim(Claim { ticket, .. }) => {
+            Target::Claim(Claim { ticket, .. }) => {
                 let ticket = ticket.as_ref().map_err(Error::invalid)?;
                 if purpose == Purpose::Section {
                     purpose = nesting::purpose(sessions, [ticket.name()]);
@@ -345,7 +346,7 @@ impl Client {
                 // Boxing keeps the future small for an ordinary lock.
                 return Ok(vec![guard(Box::pin(sessions.claim(ticket, None, max_hold, purpose, limits)).await?)]);
             }
-            What::Permit { name, limit, weight } => {
+            Target::Permit { name, limit, weight } => {
                 let name = LockName::new(name).map_err(Error::invalid)?;
                 let size = PermitSize::new(limit, weight).map_err(|error| Error::invalid(error).about(&name))?;
                 let permit = Box::pin(sessions.acquire_permit(&name, size, max_hold, limits)).await;

@@ -68,13 +68,13 @@ impl<F: Form> Guard<F> {
 
     /// `None` unless a critical section runs under this lock.
     pub(crate) fn lock_id(&self) -> Option<LockId> {
-        match self.using() {
+        match self.acquisition() {
             Acquisition::Plain(_) => self.section.as_ref().map(RunningSection::lock_id),
             Acquisition::Held(held) => held.lock_id(),
         }
     }
 
-    fn using(&self) -> &Acquisition {
+    fn acquisition(&self) -> &Acquisition {
         self.using.as_ref().expect("a released guard is not used")
     }
 
@@ -84,7 +84,7 @@ impl<F: Form> Guard<F> {
     }
 
     fn lock_name(&self) -> &LockName {
-        match self.using() {
+        match self.acquisition() {
             Acquisition::Plain(guard) => guard.name(),
             Acquisition::Held(held) => held.name(),
         }
@@ -95,7 +95,7 @@ impl<F: Form> Guard<F> {
     /// A later exclusive acquisition gets a higher token, because reading the token makes the grant end with this
     /// acquisition. With explicit caching, a client's acquisitions share a token instead.
     pub fn token(&self) -> u64 {
-        match self.using() {
+        match self.acquisition() {
             Acquisition::Plain(guard) => guard.token().0,
             Acquisition::Held(held) => held.token(),
         }
@@ -103,7 +103,7 @@ impl<F: Form> Guard<F> {
 
     /// Returns the mode in which the lock was acquired. A permit counts as shared.
     pub fn mode(&self) -> Mode {
-        match self.using() {
+        match self.acquisition() {
             Acquisition::Plain(guard) => guard.mode(),
             Acquisition::Held(held) => held.mode(),
         }
@@ -111,17 +111,17 @@ impl<F: Form> Guard<F> {
 
     /// Returns whether the lock was claimed with a ticket, meaning that nobody else has held it since the transfer.
     pub fn is_claimed(&self) -> bool {
-        matches!(self.using(), Acquisition::Held(held) if held.is_claimed())
+        matches!(self.acquisition(), Acquisition::Held(held) if held.is_claimed())
     }
 
     /// Returns a permit's slot: the lowest number, counting from 0, that no other permit of its semaphore was using.
     pub fn slot(&self) -> Option<u32> {
-        if let Acquisition::Held(held) = self.using() { held.slot() } else { None }
+        if let Acquisition::Held(held) = self.acquisition() { held.slot() } else { None }
     }
 
     /// Returns the period, if this guard belongs to a job run.
     pub fn period(&self) -> Option<Period> {
-        if let Acquisition::Held(held) = self.using() { held.period() } else { None }
+        if let Acquisition::Held(held) = self.acquisition() { held.period() } else { None }
     }
 
     /// Returns whether the lock is still held. An invalid guard stays invalid unless it has a grace period. Once you
@@ -129,7 +129,7 @@ impl<F: Form> Guard<F> {
     ///
     /// The process can be paused between this check and its next write, so protect that write with [`Guard::token`].
     pub fn is_valid(&self) -> bool {
-        match self.using() {
+        match self.acquisition() {
             Acquisition::Plain(guard) => guard.is_valid(),
             Acquisition::Held(held) => held.is_valid(),
         }
@@ -138,7 +138,7 @@ impl<F: Form> Guard<F> {
     /// Returns how long the guard stays valid even if the lease is not renewed, or zero if it is invalid. Use it as an
     /// upper bound for I/O timeouts.
     pub fn valid_for(&self) -> Duration {
-        match self.using() {
+        match self.acquisition() {
             Acquisition::Plain(guard) => guard.valid_for(),
             Acquisition::Held(held) => held.valid_for(),
         }
@@ -153,18 +153,18 @@ impl<F: Form> Guard<F> {
     }
 
     fn loss(&self) -> Error {
-        match self.using() {
+        match self.acquisition() {
             Acquisition::Plain(guard) if is_transferred(guard) => Error::lost(guard.name(), false, Loss::Transferred),
             Acquisition::Plain(guard) => {
                 let loss = guard.loss().map_or(Loss::Released, Loss::from);
-                Error::lost(guard.name(), false, loss).with_last_refusal(guard.cluster().as_ref())
+                Error::lost(guard.name(), false, loss).with_last_rejection(guard.cluster().as_ref())
             }
             Acquisition::Held(held) => held.loss(),
         }
     }
 
     pub(crate) async fn until_lost(&self) -> Error {
-        match self.using() {
+        match self.acquisition() {
             Acquisition::Plain(guard) => guard.lost().await,
             Acquisition::Held(held) => held.lost().await,
         }
@@ -175,7 +175,7 @@ impl<F: Form> Guard<F> {
 
     /// Like [`Guard::check`], but for the library's own use: a suspension is not an error.
     fn check_not_lost(&self) -> Result<(), Error> {
-        match self.using() {
+        match self.acquisition() {
             Acquisition::Held(held) if !held.is_lost() => Ok(()),
             Acquisition::Held(held) => Err(held.loss()),
             Acquisition::Plain(_) => self.check(),
@@ -185,7 +185,7 @@ impl<F: Form> Guard<F> {
     /// The result of a release.
     #[inline]
     fn check_end(&self) -> Result<(), Error> {
-        match self.using() {
+        match self.acquisition() {
             Acquisition::Held(held) => held.check_end(),
             Acquisition::Plain(guard) if guard.is_valid() || is_transferred(guard) => Ok(()),
             Acquisition::Plain(_) => Err(self.loss()),
@@ -193,7 +193,7 @@ impl<F: Form> Guard<F> {
     }
 
     pub(crate) fn is_suspended(&self) -> bool {
-        matches!(self.using(), Acquisition::Held(held) if held.is_suspended())
+        matches!(self.acquisition(), Acquisition::Held(held) if held.is_suspended())
     }
 
     /// Confirms the guard using one of the [`Held`] methods.
@@ -201,7 +201,7 @@ impl<F: Form> Guard<F> {
     where
         W: Future<Output = Result<(), Error>>,
     {
-        match self.using() {
+        match self.acquisition() {
             _ if self.is_suspended() && is_in_transaction() => Err(Error::in_transaction(self.lock_name())),
             Acquisition::Held(held) if held.has_grace() => confirm(held).await,
             _ => self.check(),
@@ -210,16 +210,16 @@ impl<F: Form> Guard<F> {
 
     pub(crate) async fn publish_value(&self, value: &str) -> Result<(), Error> {
         self.confirm_with(Held::confirm_step).await?;
-        let published = match self.using() {
+        let published = match self.acquisition() {
             Acquisition::Plain(guard) => guard.publish(value).await.map_err(Error::from),
             Acquisition::Held(held) => held.publish(value.to_owned()).await,
         };
-        published.map_err(|error| self.explained(error))
+        published.map_err(|error| self.prefer_loss_error(error))
     }
 
     pub(crate) async fn park_lock(&self, within: Duration) -> Result<String, Error> {
         self.confirm_with(Held::confirm_step).await?;
-        match self.using() {
+        match self.acquisition() {
             Acquisition::Plain(guard) => transfer(guard, within).await,
             Acquisition::Held(held) => held.transfer(within)?.await,
         }
@@ -227,17 +227,17 @@ impl<F: Form> Guard<F> {
 
     /// Records the outcome of a run.
     pub(crate) async fn end_run(&self, has_succeeded: bool) -> Result<(), Error> {
-        let Acquisition::Held(held) = self.using() else { return Ok(()) };
+        let Acquisition::Held(held) = self.acquisition() else { return Ok(()) };
         if !has_succeeded {
             held.failed().await;
             return Ok(());
         }
         self.confirm_with(Held::confirm_end).await?;
-        held.succeeded().await.map_err(|error| self.explained(error))
+        held.succeeded().await.map_err(|error| self.prefer_loss_error(error))
     }
 
     /// Prefers the error for the loss, because it includes the cause.
-    fn explained(&self, error: Error) -> Error {
+    fn prefer_loss_error(&self, error: Error) -> Error {
         self.check_not_lost().err().unwrap_or_else(|| error.about(self.lock_name()))
     }
 

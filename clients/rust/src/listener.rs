@@ -14,7 +14,7 @@ use crate::engine::Queue;
 use crate::{Error, ErrorKind};
 
 /// Minimum interval between two reports of a listener panic.
-const PANIC_INTERVAL: Duration = Duration::from_secs(60);
+const PANIC_REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// An event passed to a listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,10 +129,10 @@ pub fn trace(event: &Event) {
     }
 }
 
-pub(crate) type Function = Arc<dyn Fn(&Event) + Send + Sync>;
+pub(crate) type ListenerFn = Arc<dyn Fn(&Event) + Send + Sync>;
 
 /// Starts the listener thread. The channel closes once that thread has delivered the last event.
-pub(crate) fn start(listener: Function, queue: Queue<Event>) -> Result<watch::Receiver<()>, Error> {
+pub(crate) fn start(listener: ListenerFn, queue: Queue<Event>) -> Result<watch::Receiver<()>, Error> {
     let (running, ended) = watch::channel(());
     let deliver = move || {
         // Dropping the sender closes the channel.
@@ -149,13 +149,13 @@ pub(crate) fn start(listener: Function, queue: Queue<Event>) -> Result<watch::Re
 }
 
 /// Passes each event to the listener until the queue closes. A panic in the listener does not stop later events.
-fn deliver_events(listener: &Function, queue: &Queue<Event>) {
+fn deliver_events(listener: &ListenerFn, queue: &Queue<Event>) {
     let mut next_report = Instant::now();
     while let Some(events) = block_on(queue.next_all()) {
         for event in events {
             let result = catch_unwind(AssertUnwindSafe(|| listener(&event)));
             if result.is_err() && Instant::now() >= next_report {
-                next_report = Instant::now() + PANIC_INTERVAL;
+                next_report = Instant::now() + PANIC_REPORT_INTERVAL;
                 tracing::warn!(target: "plumeria", "the listener failed with a panic; locks are not affected");
             }
         }

@@ -20,7 +20,7 @@ thread_local! {
 /// The purpose of a new critical section under these locks.
 pub(crate) fn purpose<'a>(sessions: &Sessions, names: impl IntoIterator<Item = &'a LockName>) -> Purpose {
     let enclosing = ENCLOSING.try_with(|locks| locks.borrow().clone()).unwrap_or_default();
-    let mut blocked = names.into_iter().flat_map(|name| sessions.blocked(name));
+    let mut blocked = names.into_iter().flat_map(|name| sessions.with_running_sections(name));
     Purpose::section(!enclosing.is_empty() && blocked.any(|lock| enclosing.contains(&lock.id())))
 }
 
@@ -28,7 +28,7 @@ pub(crate) fn purpose<'a>(sessions: &Sessions, names: impl IntoIterator<Item = &
 #[inline]
 pub(crate) fn run<F: Form, T>(guards: &[Guard<F>], section: impl FnOnce() -> T) -> T {
     let _outer = ENCLOSING.try_with(|locks| {
-        let outer = Outer(locks.borrow().len());
+        let outer = RestoreEnclosing(locks.borrow().len());
         locks.borrow_mut().extend(guards.iter().filter_map(Guard::lock_id));
         outer
     });
@@ -42,9 +42,9 @@ pub(crate) async fn poll<T>(guards: &[Guard], section: impl Future<Output = T>) 
 }
 
 /// Restores the list of enclosing locks to this length, even after a panic.
-struct Outer(usize);
+struct RestoreEnclosing(usize);
 
-impl Drop for Outer {
+impl Drop for RestoreEnclosing {
     #[inline]
     fn drop(&mut self) {
         ENCLOSING.with_borrow_mut(|locks| locks.truncate(self.0));

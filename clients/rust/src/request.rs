@@ -23,12 +23,12 @@ pub trait Request {
 #[allow(unreachable_pub, reason = "it is in the signature of a hidden method")]
 #[derive(Clone, Copy, Debug)]
 pub struct Plan<'a> {
-    pub(crate) what: What<'a>,
+    pub(crate) what: Target<'a>,
     pub(crate) options: RequestOptions,
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum What<'a> {
+pub(crate) enum Target<'a> {
     Lock(&'a str, Mode),
     /// Each name, and whether its mode is shared.
     Set(&'a [(String, bool)]),
@@ -233,7 +233,7 @@ impl Request for Claim {
     type Guard<F: Form> = Guard<F>;
 
     fn plan(&self) -> Plan<'_> {
-        Plan { what: What::Claim(self), options: self.options }
+        Plan { what: Target::Claim(self), options: self.options }
     }
 }
 
@@ -243,7 +243,7 @@ impl Request for str {
     #[inline]
     fn plan(&self) -> Plan<'_> {
         Plan {
-            what: What::Lock(self, Mode::Exclusive),
+            what: Target::Lock(self, Mode::Exclusive),
             options: RequestOptions {
                 timeout: None,
                 max_hold: None,
@@ -268,7 +268,7 @@ impl<N: AsRef<str>> Request for Lock<N> {
     type Guard<F: Form> = Guard<F>;
 
     fn plan(&self) -> Plan<'_> {
-        Plan { what: What::Lock(self.name.as_ref(), self.mode), options: self.options }
+        Plan { what: Target::Lock(self.name.as_ref(), self.mode), options: self.options }
     }
 }
 
@@ -276,7 +276,7 @@ impl Request for LockSet {
     type Guard<F: Form> = GuardSet<F>;
 
     fn plan(&self) -> Plan<'_> {
-        Plan { what: What::Set(&self.names), options: self.options }
+        Plan { what: Target::Set(&self.names), options: self.options }
     }
 }
 
@@ -285,7 +285,7 @@ impl<N: AsRef<str>> Request for Semaphore<N> {
 
     fn plan(&self) -> Plan<'_> {
         Plan {
-            what: What::Permit { name: self.name.as_ref(), limit: self.limit, weight: self.weight },
+            what: Target::Permit { name: self.name.as_ref(), limit: self.limit, weight: self.weight },
             options: self.options,
         }
     }

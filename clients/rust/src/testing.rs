@@ -19,7 +19,7 @@ use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-use crate::engine::{Mutex, OF_TEST_CLUSTER};
+use crate::engine::{Mutex, TEST_CLUSTER_CREDENTIALS};
 use crate::{Builder, Client, Error, ErrorKind, blocking};
 
 /// A real cluster on free local ports. Its members are stopped, and their data removed, when this value is
@@ -74,7 +74,7 @@ impl Cluster {
     ///
     /// The client ignores `LOCK_CREDENTIALS` and the TLS environment variables.
     pub fn builder(&self) -> Builder {
-        Client::builder().endpoints(&self.endpoints).credentials(OF_TEST_CLUSTER)
+        Client::builder().endpoints(&self.endpoints).credentials(TEST_CLUSTER_CREDENTIALS)
     }
 
     /// Kills a member. Members are numbered from 1. Without a majority, the cluster is unavailable.

@@ -39,18 +39,18 @@ macro_rules! injected_bugs {
         $visibility const MUTANTS: &[(&str, Mutant)] = &[$(($name, Mutant::$bug),)*];
 
         #[cfg(any(test, feature = "mutants"))]
-        static BUG_OF_PROCESS: ::std::sync::OnceLock<Mutant> = ::std::sync::OnceLock::new();
+        static PROCESS_BUG: ::std::sync::OnceLock<Mutant> = ::std::sync::OnceLock::new();
 
         #[cfg(any(test, feature = "mutants"))]
         ::std::thread_local! {
-            static BUG: ::std::cell::Cell<Option<Mutant>> = ::std::cell::Cell::new(BUG_OF_PROCESS.get().copied());
+            static BUG: ::std::cell::Cell<Option<Mutant>> = ::std::cell::Cell::new(PROCESS_BUG.get().copied());
         }
 
         /// Enables this bug by default on all threads. A test binary calls it once, before running any core.
         #[cfg(any(test, feature = "mutants"))]
         #[allow(dead_code, reason = "not every crate's bugs are tested in real processes")]
         $visibility fn switch_on_in_process(bug: Mutant) {
-            assert!(BUG_OF_PROCESS.set(bug).is_ok(), "a process has at most one injected bug");
+            assert!(PROCESS_BUG.set(bug).is_ok(), "a process has at most one injected bug");
         }
 
         /// Switches the bug on for this thread. `None` switches it off.
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bug_is_on_only_in_the_thread_that_has_switched_it_on() {
+    fn an_injected_bug_is_active_only_in_the_thread_that_enabled_it() {
         let bug = Mutant::ForgetsToFlush;
         switch_on(Some(bug));
         assert!(is(bug));

@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_has_its_path_only_when_it_is_complete_and_an_abandoned_one_leaves_nothing() {
+    fn a_file_appears_only_when_complete_and_an_abandoned_one_leaves_nothing() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("token");
         let half = NewFile::with_content(&path, b"sec", 0o600).expect("written");

@@ -65,7 +65,7 @@ impl Page {
 
     /// Adds a family with one sample.
     pub fn value(&mut self, family: &Family, value: impl Display) {
-        self.head(family);
+        self.write_header(family);
         self.sample(family, format_args!(" {value}"));
     }
 
@@ -76,7 +76,7 @@ impl Page {
         label: &str,
         values: impl IntoIterator<Item = (L, V)>,
     ) {
-        self.head(family);
+        self.write_header(family);
         for (of, value) in values {
             self.sample(family, format_args!("{{{label}=\"{}\"}} {value}", escaped(&of.to_string())));
         }
@@ -89,7 +89,7 @@ impl Page {
         [first, second]: [&str; 2],
         values: impl IntoIterator<Item = ([&'a str; 2], V)>,
     ) {
-        self.head(family);
+        self.write_header(family);
         for (of, value) in values {
             let [one, other] = of.map(escaped);
             self.sample(family, format_args!("{{{first}=\"{one}\",{second}=\"{other}\"}} {value}"));
@@ -98,7 +98,7 @@ impl Page {
 
     /// Adds an info-style family, whose value is always 1 and whose labels carry the information.
     pub fn facts(&mut self, family: &Family, labels: &[(&str, &str)]) {
-        self.head(family);
+        self.write_header(family);
         let labels: Vec<_> = labels.iter().map(|(label, text)| format!("{label}=\"{}\"", escaped(text))).collect();
         self.sample(family, format_args!("{{{}}} 1", labels.join(",")));
     }
@@ -106,7 +106,7 @@ impl Page {
     /// Adds a histogram. Each class is a bucket, given as its upper bound in seconds and its number of values. `count`
     /// also includes the values above the last bound.
     pub fn histogram(&mut self, family: &Family, classes: impl Iterator<Item = (f64, u64)>, count: u64, sum: f64) {
-        self.head(family);
+        self.write_header(family);
         let mut below = 0;
         for (bound, in_class) in classes {
             below += in_class;
@@ -122,7 +122,7 @@ impl Page {
         self.text
     }
 
-    fn head(&mut self, family: &Family) {
+    fn write_header(&mut self, family: &Family) {
         let Family { name, kind, help } = family;
         let prefix = self.prefix;
         self.line(format_args!("# HELP {prefix}_{name} {help}"));
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_has_help_type_and_samples_of_each_family() {
+    fn a_page_has_help_type_and_samples_for_each_family() {
         let mut page = Page::new("a");
         page.value(&family(Kind::Counter), 7);
         page.labelled(&family(Kind::Gauge), "member", [(2, 0.5)]);

@@ -259,7 +259,7 @@ mod tests {
     /// More than the pipe and the queue can hold together.
     const LINES: u64 = 20_000;
 
-    fn overfull(is_blocking: bool) -> (Arc<Stream>, PipeReader) {
+    fn overfilled_stream(is_blocking: bool) -> (Arc<Stream>, PipeReader) {
         let (reader, writer) = io::pipe().expect("a pipe");
         rustix::io::ioctl_fionbio(&writer, !is_blocking).expect("set");
         let stream = Stream::start("test", writer);
@@ -282,9 +282,9 @@ mod tests {
     }
 
     #[test]
-    fn each_line_for_a_full_pipe_is_written_whole_and_in_order_or_counted() {
+    fn with_a_full_pipe_each_line_is_written_whole_and_in_order_or_counted_as_dropped() {
         for is_blocking in [true, false] {
-            let (stream, reader) = overfull(is_blocking);
+            let (stream, reader) = overfilled_stream(is_blocking);
             assert!(stream.queue.lock().bytes <= QUEUE_MAX_BYTES);
             let numbers = read_all(reader);
             assert!(numbers.is_sorted() && stream.dropped_lines() > 0);
@@ -294,7 +294,7 @@ mod tests {
 
     #[test]
     fn a_flush_of_a_blocked_stream_returns_and_moves_the_last_lines_to_the_front() {
-        let (stream, reader) = overfull(true);
+        let (stream, reader) = overfilled_stream(true);
         flush_all(&[&stream]);
         assert!(stream.queue.lock().bytes <= LAST_LINES_MAX_BYTES);
         assert_eq!(read_all(reader).len() as u64 + stream.dropped_lines(), LINES);

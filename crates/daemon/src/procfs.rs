@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_fields_of_stat_follow_a_name_with_any_bytes() {
+    fn stat_is_parsed_whatever_bytes_the_process_name_contains() {
         let stat = Stat::parse(b"42 (a) S (\xe4\n) Z 1 40 39 0 -1 4 0 0 0 0 0 0 0 0 20 0 2 0 777 0\n");
         let name = "a) S (\u{fffd}\n".to_owned();
         let expected =
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn the_fields_of_status_follow_a_name_with_any_bytes() {
+    fn status_is_parsed_whatever_bytes_the_process_name_contains() {
         let status = Status::parse(b"Name:\t\xe4\nGroups:\t4 27 \nVmRSS:\t      12 kB\nSigIgn:\t0000000000001001\n");
         assert_eq!(status.field("Groups"), Some("4 27"));
         assert_eq!(status.bytes("VmRSS"), Some(12 << 10));

@@ -192,16 +192,16 @@ impl<'de, Base: Deserialize<'de>, Auxiliary: Deserialize<'de>> Visitor<'de> for 
         match data.variant()? {
             (AUXILIARY, content) => content.newtype_variant().map(Extended::Auxiliary),
             (number, content) => {
-                Base::deserialize(EnumAccessDeserializer::new(Begun(number, content))).map(Extended::Base)
+                Base::deserialize(EnumAccessDeserializer::new(TaggedVariant(number, content))).map(Extended::Base)
             }
         }
     }
 }
 
 /// A variant whose number has been read, and its unread content.
-struct Begun<V>(u32, V);
+struct TaggedVariant<V>(u32, V);
 
-impl<'de, V: VariantAccess<'de>> EnumAccess<'de> for Begun<V> {
+impl<'de, V: VariantAccess<'de>> EnumAccess<'de> for TaggedVariant<V> {
     type Error = V::Error;
     type Variant = V;
 
@@ -216,7 +216,7 @@ mod tests {
     use crate::MemberChange;
 
     #[test]
-    fn a_base_message_keeps_its_bytes_and_an_auxiliary_one_has_the_number_100() {
+    fn a_base_message_keeps_its_encoding_and_an_auxiliary_one_uses_tag_100() {
         type Message = Extended<MemberChange, AuxiliaryCall>;
         let base = Message::Base(MemberChange::Remove { member: 9 });
         for (message, bytes) in [(base, [1, 9]), (Message::Auxiliary(AuxiliaryCall::Upgrade), [100, 1])] {

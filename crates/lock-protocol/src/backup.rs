@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_backup_never_change() {
+    fn the_backup_encoding_is_stable() {
         let golden = b"PLUMBAK\x01\x15\0\0\0\x07\x08plumeria\x02\x03\xac\x02\x01\x05";
         let file = backup(b"state");
         assert_eq!(file[..golden.len()], golden[..]);
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_with_a_flipped_bit_or_a_missing_byte_is_refused() {
+    fn a_backup_with_a_flipped_bit_or_a_missing_byte_is_rejected() {
         for file in [backup(b"state"), backup_with_view()] {
             for place in 0..file.len() {
                 for bit in 0..8 {
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_refuses_a_state_that_does_not_match_the_header() {
+    fn a_writer_rejects_a_state_that_does_not_match_the_header() {
         for (state, parts) in
             [(&b"state"[..], &[&b"stat"[..]][..]), (b"state", &[b"stats"]), (b"state", &[b"sta", b"te."])]
         {

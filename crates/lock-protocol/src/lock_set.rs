@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lock_named_twice_is_wanted_in_the_stronger_mode() {
+    fn a_lock_listed_twice_is_requested_in_the_stronger_mode() {
         let named = [("b", Mode::Shared), ("a", Mode::Shared), ("b", Mode::Exclusive), ("a", Mode::Shared)];
         let set = LockSet::new(named.map(|(text, mode)| (name(text), mode))).expect("a set");
         assert!(set.iter().eq([(&name("a"), Mode::Shared), (&name("b"), Mode::Exclusive)]));

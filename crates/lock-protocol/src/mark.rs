@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_or_overlong_period_is_refused_and_does_not_decode() {
+    fn an_empty_or_overlong_period_is_rejected_and_does_not_decode() {
         for length in [Duration::ZERO, Duration::from_micros(999), PERIOD_MAX + HOUR, Duration::MAX] {
             assert_eq!(Period::containing(UNIX_EPOCH + HOUR, length, Duration::ZERO), Err(PeriodError::Length));
         }

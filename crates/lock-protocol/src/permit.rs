@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_that_could_never_be_granted_is_refused_and_does_not_decode() {
+    fn a_request_that_could_never_be_granted_is_rejected_and_does_not_decode() {
         assert_eq!(PermitSize::new(0, 1), Err(PermitSizeError::NoLimit));
         assert_eq!(PermitSize::new(3, 0), Err(PermitSizeError::Weight { limit: 3, weight: 0 }));
         assert_eq!(PermitSize::new(3, 4), Err(PermitSizeError::Weight { limit: 3, weight: 4 }));

@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_and_outcomes_keep_their_bytes() {
+    fn refusal_and_outcome_encodings_are_stable() {
         let bytes = |refusal: Refusal| postcard::to_vec(&refusal).expect("encoding to memory succeeds");
         assert_eq!(bytes(Refusal::NotPrimary { hint: None }), [0, 0]);
         assert_eq!(bytes(Refusal::Invalid("no".into())), [5, 2, b'n', b'o']);

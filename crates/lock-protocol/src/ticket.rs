@@ -98,7 +98,7 @@ impl Ticket {
         let (cluster, rest) = body.split_first_chunk()?;
         let (secret, name) = rest.split_first_chunk()?;
         let name = LockName::new(str::from_utf8(name).ok()?).ok()?;
-        (*checksum == sha256_start(body))
+        (*checksum == sha256_prefix(body))
             .then(|| Ticket::new(u128::from_le_bytes(*cluster), name, TicketSecret(*secret)))
     }
 }
@@ -106,7 +106,7 @@ impl Ticket {
 impl fmt::Display for Ticket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut bytes = [&self.cluster.to_le_bytes()[..], &self.secret.0, self.name.as_str().as_bytes()].concat();
-        bytes.extend(sha256_start::<CHECKSUM_BYTES>(&bytes));
+        bytes.extend(sha256_prefix::<CHECKSUM_BYTES>(&bytes));
         write!(f, "{PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
     }
 }
@@ -140,7 +140,7 @@ impl<'de> Deserialize<'de> for Ticket {
 impl TicketSecret {
     /// The hash that the cluster stores instead of the secret: the first half of its SHA-256.
     pub fn digest(&self) -> u128 {
-        u128::from_be_bytes(sha256_start(&self.0))
+        u128::from_be_bytes(sha256_prefix(&self.0))
     }
 }
 
@@ -150,7 +150,7 @@ impl fmt::Debug for TicketSecret {
     }
 }
 
-fn sha256_start<const BYTES: usize>(bytes: &[u8]) -> [u8; BYTES] {
+fn sha256_prefix<const BYTES: usize>(bytes: &[u8]) -> [u8; BYTES] {
     *digest(&SHA256, bytes).as_ref().first_chunk().expect("a SHA-256 has 32 bytes")
 }
 
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn the_text_of_a_ticket_and_the_stored_hash_never_change() {
+    fn the_ticket_text_and_stored_hash_are_stable() {
         let secret = TicketSecret(std::array::from_fn(|index| 0xf0 + index as u8));
         assert_eq!(Ticket::new(CLUSTER, LockName::new("orders/42").expect("a name"), secret).to_string(), TEXT);
         assert_eq!(format!("{:032x}", secret.digest()), "96053d1a0f5e0b02950c81282738484c");
@@ -195,7 +195,7 @@ mod tests {
         }
 
         #[test]
-        fn a_cut_or_changed_ticket_is_damaged(ticket in tickets(), at: prop::sample::Index, other in "[!-~é]") {
+        fn a_truncated_or_altered_ticket_is_reported_as_damaged(ticket in tickets(), at: prop::sample::Index, other in "[!-~é]") {
             let text = ticket.to_string();
             let (start, end) = text.split_at(PREFIX.len() + at.index(text.len() - PREFIX.len()));
             prop_assert_eq!(start.parse::<Ticket>(), Err(TicketError::Damaged));

@@ -382,7 +382,7 @@ fn owners(vectors: &mut Vectors) {
 }
 
 #[test]
-fn the_call_for_the_history_keeps_its_number_and_bytes() {
+fn the_history_call_keeps_its_number_and_encoding() {
     use history::{Blocker, Ended, Gap, GapCause, HistoryPage, HistoryQuery, Impact, Kind, Order, Outage, Record};
 
     let start_ms = 1_800_000_000_000;
@@ -539,7 +539,7 @@ fn reserved_permit() -> Reservation {
 }
 
 #[test]
-fn the_published_vectors_have_the_bytes_of_the_messages() {
+fn the_published_vectors_match_the_encoded_messages() {
     check(FILE, &[sessions, status, commands, values_and_marks, watches, waits, runs, questions, permits]);
     check(OPERATOR_FILE, &[jobs, owners]);
     check(TRANSFER_FILE, &[transfers]);

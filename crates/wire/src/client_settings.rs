@@ -37,11 +37,11 @@ impl ClientSettings {
     /// Fails with a one-line message that identifies the invalid argument or variable.
     pub fn complete(self, line: Option<&str>) -> Result<Self, String> {
         if let Some(line) = line {
-            return self.or_line(line, credentials::ARGUMENT);
+            return self.or_credentials_line(line, credentials::ARGUMENT);
         }
         let settings = self.or_single_variables()?;
         let Some(line) = input::variable(credentials::VARIABLE) else { return Ok(settings) };
-        settings.or_line(&line.to_string_lossy(), credentials::VARIABLE)
+        settings.or_credentials_line(&line.to_string_lossy(), credentials::VARIABLE)
     }
 
     /// Like [`ClientSettings::complete`], but without using any credentials line.
@@ -60,7 +60,7 @@ impl ClientSettings {
     }
 
     /// Never pairs the line's key with another certificate, or its certificate with another key.
-    fn or_line(mut self, line: &str, source: &str) -> Result<Self, String> {
+    fn or_credentials_line(mut self, line: &str, source: &str) -> Result<Self, String> {
         let Credentials { endpoints, cluster, authority, certificate, key } = Credentials::parse_from(line, source)?;
         if self.endpoints.is_none() {
             let parsed = endpoints.parse::<Endpoints>();

@@ -17,7 +17,7 @@ use tokio::time::Sleep;
 use tokio_rustls::TlsStream;
 use webpki::{EndEntityCert, KeyUsage};
 
-use crate::descriptors::high_copy;
+use crate::descriptors::dup_to_high_fd;
 use crate::hello::Offer;
 use crate::read_share::{ReadShare, SharedReader};
 use crate::tls::{Tls, is_valid_for, list, names, uris};
@@ -88,9 +88,9 @@ impl Socket {
         }
     }
 
-    fn take_high_number(&mut self) -> io::Result<()> {
+    fn move_to_high_fd(&mut self) -> io::Result<()> {
         let Socket::Tcp(stream) = self else { return Ok(()) };
-        *stream = TcpStream::from_std(high_copy(&*stream)?.into())?;
+        *stream = TcpStream::from_std(dup_to_high_fd(&*stream)?.into())?;
         Ok(())
     }
 }
@@ -187,7 +187,7 @@ impl Connection {
             Stream::Plain(socket) => socket,
             Stream::Tls(stream) => stream.get_mut().0,
         };
-        if let Err(error) = socket.take_high_number() {
+        if let Err(error) = socket.move_to_high_fd() {
             tracing::debug!(%error, "cannot move a connection to a high file descriptor");
         }
     }
@@ -219,7 +219,7 @@ impl Connection {
     pub fn balancer_mistake(&self) -> Option<&'static str> {
         let mut start = [0; 8];
         let length = recv(self, &mut start, RecvFlags::PEEK).ok()?.0;
-        balancer::mistake_in(&start[..length])
+        balancer::diagnose_wrong_protocol(&start[..length])
     }
 
     /// Rejects a caller whose first bytes have not been read.
@@ -316,7 +316,7 @@ impl Connection {
 
 impl StallLimit {
     /// Resolves once the peer has read nothing for too long.
-    fn poll_end(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
+    fn poll_stalled(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         let limit = self.limit;
         let timer = self.timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(limit)));
         timer.as_mut().poll(cx).map(|()| io::Error::new(io::ErrorKind::TimedOut, "the peer has stopped reading"))
@@ -330,7 +330,7 @@ fn limited<T>(
     cx: &mut Context<'_>,
 ) -> Poll<io::Result<T>> {
     match stall_limit {
-        Some(stall_limit) if poll.is_pending() => stall_limit.poll_end(cx).map(Err),
+        Some(stall_limit) if poll.is_pending() => stall_limit.poll_stalled(cx).map(Err),
         Some(stall_limit) => {
             stall_limit.timer = None;
             poll
@@ -464,7 +464,7 @@ mod tests {
     use crate::{Endpoint, Listener};
 
     #[tokio::test]
-    async fn a_connection_that_is_closed_first_has_a_high_number_and_still_works() {
+    async fn a_connection_to_be_closed_first_gets_a_high_fd_and_still_works() {
         let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("a free port");
         let endpoint = Endpoint::Tcp(listener.address().expect("a port").to_string());
         let mut dialled = TcpStream::connect(endpoint.to_string()).await.expect("connected");

@@ -39,7 +39,7 @@ pub struct Credentials {
 impl Credentials {
     /// Whether the text looks like a credentials line, even if it is damaged or follows other text, such as `NAME=`.
     pub fn is_line(text: &str) -> bool {
-        unwrapped(text).contains(PREFIX)
+        strip_quotes_and_whitespace(text).contains(PREFIX)
     }
 
     /// Returns the line, which contains the private key.
@@ -55,7 +55,7 @@ impl Credentials {
     /// Parses a line. The error begins with `source`, and says how the line was damaged and how to get a correct one.
     pub(crate) fn parse_from(text: &str, source: &str) -> Result<Self, String> {
         let error = |problem: &str| format!("{source} {problem}; copy the whole 'credentials' file");
-        let line = unwrapped(text);
+        let line = strip_quotes_and_whitespace(text);
         let Some(encoded) = line.strip_prefix(PREFIX) else {
             return Err(format!("{source} does not begin with '{PREFIX}'; use the contents of the 'credentials' file"));
         };
@@ -109,7 +109,7 @@ impl fmt::Debug for Credentials {
 }
 
 /// Strips the quotes around a line, and any whitespace that an email client or editor has inserted.
-fn unwrapped(text: &str) -> String {
+fn strip_quotes_and_whitespace(text: &str) -> String {
     text.replace([' ', '\t', '\r', '\n', '\u{feff}'], "").trim_matches(['"', '\'']).to_owned()
 }
 
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn each_example_of_the_specification_gives_its_result() {
+    fn each_example_in_the_spec_gives_the_expected_result() {
         let expected = credentials(["locks.example.org:7121", "shop", "CA\n", "CERT\n", "KEY\n"].map(str::to_owned));
         let rows = include_str!("../../../spec/credentials.txt").lines().filter(|line| !line.starts_with('#'));
         let rows: Vec<_> = rows.filter_map(|line| line.split_once(": ")).collect();
@@ -146,7 +146,7 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn a_line_is_read_back_and_no_cut_or_changed_one_is_accepted(
+        fn a_line_round_trips_and_a_truncated_or_altered_one_is_rejected(
             fields in prop::array::uniform5("[^\0]{0,40}"),
             place: prop::sample::Index,
             other in "[A-Za-z0-9_ö=-]",

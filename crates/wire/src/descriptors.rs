@@ -8,15 +8,15 @@ use std::os::fd::{AsFd, OwnedFd};
 
 use rustix::process::{Resource, getrlimit};
 
-/// Number of high file descriptors. They lie just below the process's limit or [`NUMBERS_MAX`].
-const HIGH_NUMBERS: u64 = 64;
+/// Number of high file descriptors. They lie just below the process's limit or [`HIGH_FD_MAX`].
+const HIGH_FD_COUNT: u64 = 64;
 /// Upper bound on the high file descriptors, for a process with a higher limit. The kernel's memory use for a process
 /// grows with its highest descriptor. Client connections above this number are closed first.
-const NUMBERS_MAX: u64 = 64 << 10;
+const HIGH_FD_MAX: u64 = 64 << 10;
 
 /// Duplicates the descriptor to a high number.
-pub(crate) fn high_copy(socket: impl AsFd) -> io::Result<OwnedFd> {
-    let end = getrlimit(Resource::Nofile).current.map_or(NUMBERS_MAX, |limit| limit.min(NUMBERS_MAX));
-    let first = i32::try_from(end.saturating_sub(HIGH_NUMBERS)).unwrap_or_default();
+pub(crate) fn dup_to_high_fd(socket: impl AsFd) -> io::Result<OwnedFd> {
+    let end = getrlimit(Resource::Nofile).current.map_or(HIGH_FD_MAX, |limit| limit.min(HIGH_FD_MAX));
+    let first = i32::try_from(end.saturating_sub(HIGH_FD_COUNT)).unwrap_or_default();
     Ok(rustix::io::fcntl_dupfd_cloexec(socket, first)?)
 }

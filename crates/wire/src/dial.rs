@@ -7,18 +7,18 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::net::{TcpStream, UnixStream};
 
-use crate::balancer::{NO_ROOM, NO_TERMINATION, PASS_THROUGH};
+use crate::balancer::{BALANCER_FULL_HINT, NO_TERMINATION, PASS_THROUGH};
 use crate::connection::Socket;
 use crate::hello::Offer;
-use crate::look_up::{self, LookUps, Turn};
+use crate::look_up::{self, DialOrder, LookUps};
 use crate::tls::{Expected, Tls};
 use crate::{Connection, Endpoint, Hello, HelloError, REVISION_MIN, Role, Welcome, handshake, readable};
 
 /// Resolving a known host may take a dial's timeout divided by this number, on top of the timeout itself. The allowance
 /// is short because a client must be able to dial every member within its lease.
-const LOOK_UP_PART: u32 = 4;
+const LOOKUP_TIMEOUT_DIVISOR: u32 = 4;
 /// Interval between additional connection attempts, since the system backs off its own retries.
-const CONNECT_AGAIN: Duration = Duration::from_secs(1);
+const CONNECT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a dial failed.
 #[derive(Debug, thiserror::Error)]
@@ -121,9 +121,9 @@ pub(crate) async fn dial_plain(endpoint: &Endpoint, timeout: Duration) -> Result
             Endpoint::Unix(path) => Ok(Socket::Unix(UnixStream::connect(path).await?)),
             Endpoint::Tcp(name) => {
                 let hosts = look_up::of_this_process();
-                let mut addresses = hosts.find(name, timeout / LOOK_UP_PART).await?;
+                let mut addresses = hosts.find(name, timeout / LOOKUP_TIMEOUT_DIVISOR).await?;
                 // The link to that member has already found the address that answers.
-                hosts.arrange(name, &mut addresses, Turn::Same);
+                hosts.sort_for_dialling(name, &mut addresses, DialOrder::Same);
                 Ok(Socket::tcp(TcpStream::connect(&addresses[..]).await?)?)
             }
         }
@@ -149,7 +149,7 @@ impl Dial<'_> {
         match endpoint {
             Endpoint::Tcp(name) => self.host(hosts, name).await,
             Endpoint::Unix(path) => {
-                let socket = Socket::Unix(self.step(UnixStream::connect(path)).await??);
+                let socket = Socket::Unix(self.with_timeout(UnixStream::connect(path)).await??);
                 self.greet(socket).await
             }
         }
@@ -157,9 +157,13 @@ impl Dial<'_> {
 
     /// Dials the addresses of `HOST:PORT` until one answers the hello.
     async fn host(&self, hosts: &LookUps, name: &str) -> Result<Dialled, DialError> {
-        let mut addresses = hosts.find(name, self.timeout / LOOK_UP_PART).await?;
+        let mut addresses = hosts.find(name, self.timeout / LOOKUP_TIMEOUT_DIVISOR).await?;
         // The name may resolve to all members, and a client may be searching for the primary.
-        hosts.arrange(name, &mut addresses, if self.hello.role == Role::Client { Turn::Next } else { Turn::Same });
+        hosts.sort_for_dialling(
+            name,
+            &mut addresses,
+            if self.hello.role == Role::Client { DialOrder::Next } else { DialOrder::Same },
+        );
         let mut failures = Vec::new();
         let mut waiting = addresses.into_iter();
         let mut running = FuturesUnordered::new();
@@ -169,7 +173,7 @@ impl Dial<'_> {
             let ended = match newest {
                 // A hung member must not keep us from trying the other addresses.
                 Some(newest) if self.handshake_limit.is_some() && waiting.len() > 0 => {
-                    let Ok(ended) = self.step(running.next()).await else {
+                    let Ok(ended) = self.with_timeout(running.next()).await else {
                         hosts.on_failure(name, newest);
                         continue;
                     };
@@ -202,14 +206,14 @@ impl Dial<'_> {
     }
 
     async fn address(&self, address: SocketAddr) -> Result<Dialled, DialError> {
-        self.greet(Socket::tcp(self.step(connect(address)).await??)?).await
+        self.greet(Socket::tcp(self.with_timeout(connect(address)).await??)?).await
     }
 
     /// Performs the TLS handshake and exchanges the first frames.
     async fn greet(&self, socket: Socket) -> Result<Dialled, DialError> {
         let Some(limit) = self.handshake_limit else {
-            let connection = self.step(self.secure(socket)).await??;
-            return self.step(exchange(connection, *self.hello, (self.first_frames)())).await?;
+            let connection = self.with_timeout(self.secure(socket)).await??;
+            return self.with_timeout(exchange(connection, *self.hello, (self.first_frames)())).await?;
         };
         let both = async { exchange(self.secure(socket).await?, *self.hello, (self.first_frames)()).await };
         tokio::time::timeout(limit, Box::pin(both)).await.map_err(|_| DialError::Timeout(limit))?
@@ -221,7 +225,7 @@ impl Dial<'_> {
     }
 
     /// Applies the timeout to one round trip.
-    async fn step<T>(&self, work: impl Future<Output = T>) -> Result<T, DialError> {
+    async fn with_timeout<T>(&self, work: impl Future<Output = T>) -> Result<T, DialError> {
         tokio::time::timeout(self.timeout, work).await.map_err(|_| DialError::Timeout(self.timeout))
     }
 }
@@ -244,13 +248,13 @@ async fn exchange(mut connection: Connection, hello: Hello, first_frames: Vec<u8
     }
 }
 
-/// Connects, keeping the first attempt open indefinitely and starting a new one every [`CONNECT_AGAIN`]. This way, a
+/// Connects, keeping the first attempt open indefinitely and starting a new one every [`CONNECT_RETRY_INTERVAL`]. This way, a
 /// long timeout does not delay connecting to a host that comes back.
 async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     let later = async {
-        tokio::time::sleep(CONNECT_AGAIN).await;
+        tokio::time::sleep(CONNECT_RETRY_INTERVAL).await;
         loop {
-            if let Ok(connected) = tokio::time::timeout(CONNECT_AGAIN, TcpStream::connect(address)).await {
+            if let Ok(connected) = tokio::time::timeout(CONNECT_RETRY_INTERVAL, TcpStream::connect(address)).await {
                 return connected;
             }
         }
@@ -290,7 +294,7 @@ fn hello_error(error: HelloError, role: Role, has_tls: bool) -> DialError {
                 let causes = if has_tls {
                     format!("the member may be stopping; {PASS_THROUGH}")
                 } else {
-                    format!("the member may be stopping, or {NO_ROOM}")
+                    format!("the member may be stopping, or {BALANCER_FULL_HINT}")
                 };
                 HelloError::Io(io::Error::new(io.kind(), causes)).into()
             }
@@ -366,7 +370,7 @@ mod tests {
     }
 
     /// Returns the id of the member that answers at a host name.
-    async fn answering(hosts: &LookUps, role: Role) -> Result<u64, DialError> {
+    async fn answering_member(hosts: &LookUps, role: Role) -> Result<u64, DialError> {
         let hello = Hello { role, cluster: 0, sender: 0, secret: 0 };
         let dialled =
             Dial { tls: None, hello: &hello, first_frames: &Vec::new, timeout: TIMEOUT, handshake_limit: None }
@@ -381,7 +385,7 @@ mod tests {
         let address = member(2).await;
         server.answers(Ok(address));
         for _ in 0..3 {
-            let dialled = tokio::time::timeout(4 * TIMEOUT, answering(&server.look_ups, Role::Client)).await;
+            let dialled = tokio::time::timeout(4 * TIMEOUT, answering_member(&server.look_ups, Role::Client)).await;
             assert_eq!(dialled.expect("without waiting for the name server").expect("welcomed"), 2);
             server.look_ups.on_failure(NAME, address);
         }
@@ -391,15 +395,15 @@ mod tests {
     async fn a_silent_address_does_not_hide_the_next() {
         let (_listener, _waiting, silent) = silent().await;
         let hosts = resolving_to(&[silent, member(2).await]);
-        assert_eq!(answering(&hosts, Role::Client).await.expect("welcomed"), 2);
+        assert_eq!(answering_member(&hosts, Role::Client).await.expect("welcomed"), 2);
     }
 
     #[tokio::test]
-    async fn a_stopped_member_does_not_hide_the_others_of_its_name_and_is_then_dialled_last() {
+    async fn a_stopped_member_does_not_hide_others_at_the_same_name_and_is_then_dialled_last() {
         let (listener, stopped) = stopped();
         let hosts = resolving_to(&[stopped, member(2).await, member(3).await]);
         for expected in [2, 3, 2, 3] {
-            assert_eq!(answering(&hosts, Role::Client).await.expect("welcomed"), expected);
+            assert_eq!(answering_member(&hosts, Role::Client).await.expect("welcomed"), expected);
         }
         listener.set_nonblocking(true).expect("an option");
         assert_eq!(listener.incoming().take_while(Result::is_ok).count(), 1, "dials of the stopped member");
@@ -430,16 +434,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_takes_the_addresses_of_a_name_in_turn_and_a_member_keeps_the_one_that_answered() {
+    async fn a_client_rotates_through_a_names_addresses_but_a_member_keeps_the_one_that_answered() {
         let hosts = resolving_to(&[member(1).await, member(2).await, member(3).await]);
         for expected in [1, 2, 3, 1] {
-            assert_eq!(answering(&hosts, Role::Client).await.expect("welcomed"), expected);
-            assert_eq!(answering(&hosts, Role::Peer).await.expect("welcomed"), expected);
+            assert_eq!(answering_member(&hosts, Role::Client).await.expect("welcomed"), expected);
+            assert_eq!(answering_member(&hosts, Role::Peer).await.expect("welcomed"), expected);
         }
     }
 
     #[tokio::test]
-    async fn a_member_below_the_oldest_revision_is_rejected_with_the_way_to_upgrade() {
+    async fn a_member_below_the_oldest_revision_is_rejected_with_upgrade_instructions() {
         for (revision, ending) in [(0, &[0, 0][..]), (10, &[4, 0, 10, 0, 0, 0])] {
             for role in [Role::Client, Role::Peer] {
                 let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("a free port");
@@ -450,7 +454,7 @@ mod tests {
                     let welcome = [&b"PLUMERIA\x01\0\0"[..], &7_u128.to_le_bytes(), &2_u64.to_le_bytes(), ending];
                     connection.write_all(&welcome.concat()).await.expect("written");
                 };
-                let error = tokio::join!(answering(&hosts, role), old_member).0.expect_err("too old");
+                let error = tokio::join!(answering_member(&hosts, role), old_member).0.expect_err("too old");
                 assert_matches!(error, DialError::Outdated { cluster: 7, member: 2, revision: it } if it == revision);
                 assert!(error.to_string().contains("upgrade the cluster to 0.2.0 first"), "{error}");
             }
@@ -461,9 +465,10 @@ mod tests {
     async fn a_client_whose_connection_is_closed_unanswered_learns_that_a_balancer_may_be_full() {
         let balancer = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let hosts = resolving_to(&[balancer.local_addr().expect("it has one")]);
-        let (dialled, ()) = tokio::join!(answering(&hosts, Role::Client), async { drop(balancer.accept().await) });
+        let (dialled, ()) =
+            tokio::join!(answering_member(&hosts, Role::Client), async { drop(balancer.accept().await) });
         let line = dialled.expect_err("closed").to_string();
-        assert!(line.contains(NO_ROOM) && !line.contains("TLS"), "{line}");
+        assert!(line.contains(BALANCER_FULL_HINT) && !line.contains("TLS"), "{line}");
     }
 
     #[tokio::test]
@@ -472,7 +477,7 @@ mod tests {
         let (_first, first) = closed();
         let (_second, second) = closed();
         for (addresses, is_gone) in [([stopped, first], false), ([first, stopped], false), ([first, second], true)] {
-            let error = answering(&resolving_to(&addresses), Role::Peer).await.expect_err("no member answers");
+            let error = answering_member(&resolving_to(&addresses), Role::Peer).await.expect_err("no member answers");
             assert_eq!(error.is_connection_refused(), is_gone, "{error}");
         }
     }

@@ -27,7 +27,7 @@ pub enum Endpoint {
 
 /// Why a string is not a valid address. It displays as a single line that says what to write instead.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
-#[error("{text} is not an address: {problem}{}", general_remedy(.problem))]
+#[error("{text} is not an address: {problem}{}", general_hint(.problem))]
 pub struct EndpointError {
     /// The invalid text, in quotes.
     text: String,
@@ -35,13 +35,13 @@ pub struct EndpointError {
 }
 
 /// Returns the hint that ends the error message. It is empty if the problem comes with its own hint.
-fn general_remedy(problem: &str) -> &'static str {
+fn general_hint(problem: &str) -> &'static str {
     if problem.contains("; ") { "" } else { "; use HOST:PORT (127.0.0.1:7101) or unix:PATH" }
 }
 
 impl EndpointError {
     /// The error for input that may be a secret. It omits the exact problem, which would echo parts of the input.
-    pub(crate) fn of_secret() -> Self {
+    pub(crate) fn for_secret_input() -> Self {
         EndpointError { text: HIDDEN.into(), problem: "it looks like a key, a token or a password".into() }
     }
 }
@@ -55,7 +55,11 @@ impl FromStr for Endpoint {
             None => tcp(text),
         };
         parsed.map_err(|problem| {
-            if can_be_secret(text) { EndpointError::of_secret() } else { EndpointError { text: quoted(text), problem } }
+            if can_be_secret(text) {
+                EndpointError::for_secret_input()
+            } else {
+                EndpointError { text: quoted(text), problem }
+            }
         })
     }
 }
@@ -148,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_address_is_refused_in_one_line_with_its_cause_and_what_to_write() {
+    fn an_invalid_address_is_rejected_with_a_one_line_cause_and_fix() {
         for (text, cause) in [
             ("", "the port is missing"),
             ("localhost", "the port is missing"),

@@ -19,7 +19,7 @@ const PAUSE: Duration = Duration::from_micros(100);
 
 static HAS_HANDLERS: AtomicBool = AtomicBool::new(false);
 /// Number of threads that are inside the gate, or are about to find it closed.
-static INSIDE: AtomicUsize = AtomicUsize::new(0);
+static THREADS_IN_GATE: AtomicUsize = AtomicUsize::new(0);
 /// Number of forks that have closed the gate.
 static FORKS: AtomicUsize = AtomicUsize::new(0);
 
@@ -38,7 +38,7 @@ pub(crate) fn without_fork<T>(work: impl FnOnce() -> T) -> T {
         HAS_HANDLERS.store(true, SeqCst);
     }
     let _inside = loop {
-        let inside = Inside::new();
+        let inside = GateGuard::new();
         if FORKS.load(SeqCst) == 0 {
             break inside;
         }
@@ -48,24 +48,24 @@ pub(crate) fn without_fork<T>(work: impl FnOnce() -> T) -> T {
     work()
 }
 
-struct Inside;
+struct GateGuard;
 
-impl Inside {
+impl GateGuard {
     fn new() -> Self {
-        INSIDE.fetch_add(1, SeqCst);
-        Inside
+        THREADS_IN_GATE.fetch_add(1, SeqCst);
+        GateGuard
     }
 }
 
-impl Drop for Inside {
+impl Drop for GateGuard {
     fn drop(&mut self) {
-        INSIDE.fetch_sub(1, SeqCst);
+        THREADS_IN_GATE.fetch_sub(1, SeqCst);
     }
 }
 
 extern "C" fn close() {
     FORKS.fetch_add(1, SeqCst);
-    while INSIDE.load(SeqCst) > 0 {
+    while THREADS_IN_GATE.load(SeqCst) > 0 {
         sleep(PAUSE);
     }
 }
@@ -75,7 +75,7 @@ extern "C" fn open_in_parent() {
 }
 
 extern "C" fn open_in_child() {
-    INSIDE.store(0, SeqCst);
+    THREADS_IN_GATE.store(0, SeqCst);
     FORKS.store(0, SeqCst);
 }
 

@@ -18,7 +18,7 @@ use crate::dial::dial_plain;
 use crate::{Connection, DialError, Endpoint, HELLO_TIMEOUT, HelloError};
 
 /// Neither a hello nor a TLS record begins with this byte.
-const MARK: u8 = 0xf0;
+const MARKER_BYTE: u8 = 0xf0;
 /// How long a client can keep writing after the member has closed. Without this delay, a reset could overtake the
 /// member's last bytes.
 const LINGER: Duration = Duration::from_millis(500);
@@ -30,7 +30,7 @@ impl Connection {
     /// Fails if the caller has disconnected, or sends nothing within [`HELLO_TIMEOUT`].
     pub async fn read_mark(&mut self) -> Result<(), HelloError> {
         let first = timeout(HELLO_TIMEOUT, self.socket().peek()).await.map_err(|_| HelloError::Timeout)??;
-        if first == MARK {
+        if first == MARKER_BYTE {
             self.read_u8().await?;
             self.set_forwarded();
             self.has_mark = true;
@@ -66,7 +66,7 @@ impl Socket {
 pub async fn connect(member: &Endpoint, sends_mark: bool, limit: Duration) -> Result<Connection, DialError> {
     let mut connection = dial_plain(member, limit).await?;
     if sends_mark {
-        connection.write_u8(MARK).await?;
+        connection.write_u8(MARKER_BYTE).await?;
     }
     Ok(connection)
 }
@@ -107,8 +107,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_mark_is_taken_from_the_start_of_a_connection() {
-        for (sent, is_forwarded) in [(&[MARK, 7][..], true), (&[7], false)] {
+    async fn only_the_marker_byte_is_consumed_from_the_start_of_a_connection() {
+        for (sent, is_forwarded) in [(&[MARKER_BYTE, 7][..], true), (&[7], false)] {
             let (mut caller, mut listener) = pair();
             caller.write_all(sent).await.expect("written");
             listener.read_mark().await.expect("a first byte");
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_last_bytes_of_a_client_that_has_gone_reach_a_member_that_still_writes() {
+    async fn a_disconnected_clients_last_bytes_reach_a_member_that_is_still_writing() {
         let (mut client, front) = pair();
         let (back, mut member) = pair();
         client.write_all(b"release").await.expect("written");
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_client_that_never_closes_does_not_keep_the_relay() {
+    async fn a_client_that_never_closes_does_not_keep_the_relay_open() {
         let (mut client, front) = pair();
         let (back, mut member) = pair();
         member.write_all(b"refused").await.expect("written");

@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector, TlsStream};
 
-use crate::balancer::{MAYBE_PROXY, NO_HTTP, NO_ROOM, NO_TERMINATION, OTHER_CA};
+use crate::balancer::{BALANCER_FULL_HINT, NO_HTTP, NO_TERMINATION, PROXY_PROTOCOL_HINT, WRONG_CA_HINT};
 use crate::connection::Socket;
 use crate::fork_gate::without_fork;
 use crate::tls::{Expected, Tls, is_member_name, signatures};
@@ -43,7 +43,7 @@ pub(crate) async fn accept(
     let mut acceptor = LazyConfigAcceptor::new(Acceptor::default(), socket);
     let start = match timeout(HELLO_TIMEOUT, &mut acceptor).await.map_err(too_late)? {
         Ok(start) => start,
-        Err(error) => return Err(refuse(&error, acceptor.take_io()).await),
+        Err(error) => return Err(reject(&error, acceptor.take_io()).await),
     };
 
     // Members do not wait behind clients. A client that poses as a member only skips the queue, not any of the
@@ -53,7 +53,7 @@ pub(crate) async fn accept(
     // A client counts as waiting until its handshake finishes, because its own host may be short of CPU time.
     let waiting = queue.map(HandshakeQueue::arrive);
     if let Some(waiting) = &waiting
-        && !waiting.turn(|| start.io.has_ended()).await
+        && !waiting.wait_for_turn(|| start.io.has_ended()).await
     {
         return Ok(None);
     }
@@ -65,17 +65,17 @@ pub(crate) async fn accept(
         Ok(stream) => Ok(Some(stream.into())),
         // The caller speaks TLS and neither side rejected the other, so it simply gave up.
         Err((error, _)) if tls_error(&error).is_none() => Ok(None),
-        Err((error, socket)) => Err(refuse(&error, Some(socket)).await),
+        Err((error, socket)) => Err(reject(&error, Some(socket)).await),
     }
 }
 
 /// Gives the alert time to arrive, and returns the reason.
-async fn refuse(error: &io::Error, socket: Option<Socket>) -> String {
+async fn reject(error: &io::Error, socket: Option<Socket>) -> String {
     if let Some(socket) = socket {
         linger(socket).await;
     }
     let Some(error) = tls_error(error) else { return ENDED.to_owned() };
-    let reason = handshake_words(error, "the peer");
+    let reason = describe_handshake_error(error, "the peer");
     match error {
         Error::InvalidMessage(InvalidMessage::InvalidContentType) | Error::NoCertificatesPresented => {
             format!("{reason}; give it credentials for this cluster ({NO_TERMINATION})")
@@ -116,12 +116,12 @@ pub(crate) async fn connect(
     };
     let Some(error) = tls_error(&error) else {
         let causes = match expected {
-            Expected::AnyMember => format!("{NO_ROOM}, or the member may be stopping or may not use TLS"),
+            Expected::AnyMember => format!("{BALANCER_FULL_HINT}, or the member may be stopping or may not use TLS"),
             Expected::Member(_) => "the member may be stopping or may not use TLS".to_owned(),
         };
         return Err(DialError::HandshakeEnded(format!("{ENDED}: {causes}")));
     };
-    let problem = handshake_words(error, "the server");
+    let problem = describe_handshake_error(error, "the server");
     match error {
         Error::AlertReceived(AlertDescription::NoApplicationProtocol) => {
             return Err(DialError::Refused(
@@ -139,7 +139,7 @@ pub(crate) async fn connect(
     }
     // Only a caller that accepts any member could be dialling a load balancer.
     if expected == Expected::AnyMember
-        && let Some(remedy) = balancer_remedy(error)
+        && let Some(remedy) = balancer_hint(error)
     {
         return Err(DialError::Tls(format!("{problem}; {remedy}")));
     }
@@ -163,15 +163,17 @@ fn plain_name(name: &str) -> &str {
 }
 
 /// Returns a hint if a load balancer could have caused this failure of a client's handshake.
-fn balancer_remedy(error: &Error) -> Option<&'static str> {
+fn balancer_hint(error: &Error) -> Option<&'static str> {
     use CertificateError::{ExpiredContext, NotValidYetContext};
     match error {
         // A member without TLS does not answer at all.
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => Some(NO_HTTP),
         // The member read other bytes ahead of the client's.
-        Error::AlertReceived(AlertDescription::DecodeError) => Some(MAYBE_PROXY),
+        Error::AlertReceived(AlertDescription::DecodeError) => Some(PROXY_PROTOCOL_HINT),
         Error::InvalidCertificate(ExpiredContext { .. } | NotValidYetContext { .. }) => None,
-        Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => Some(OTHER_CA),
+        Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
+            Some(WRONG_CA_HINT)
+        }
         // The member rejected the client's certificate, and that error has its own hint.
         Error::AlertReceived(AlertDescription::UnknownCA | AlertDescription::CertificateExpired) => None,
         _ => Some(NO_TERMINATION),
@@ -189,11 +191,11 @@ pub(crate) fn peer_certificate<S>(stream: &TlsStream<S>) -> Option<CertificateDe
 
 /// Describes an error on a dialled TLS stream, or returns `None` if TLS did not cause it.
 pub(crate) fn tls_reason(error: &io::Error) -> Option<String> {
-    tls_error(error).map(|error| handshake_words(error, "the server"))
+    tls_error(error).map(|error| describe_handshake_error(error, "the server"))
 }
 
 /// Describes a failed handshake in one line. `peer` is what to call the other end, such as "the server".
-fn handshake_words(error: &Error, peer: &str) -> String {
+fn describe_handshake_error(error: &Error, peer: &str) -> String {
     match error {
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => format!("{peer} does not speak TLS"),
         Error::NoCertificatesPresented => format!("{peer} presented no certificate"),
@@ -227,12 +229,12 @@ fn handshake_words(error: &Error, peer: &str) -> String {
 /// Describes an error in one line. `whose` says which certificate was checked.
 pub(crate) fn words(error: &Error, whose: &str) -> String {
     match error {
-        Error::InvalidCertificate(problem) => certificate_words(problem, whose),
+        Error::InvalidCertificate(problem) => describe_certificate_error(problem, whose),
         other => format!("TLS error: {other}"),
     }
 }
 
-fn certificate_words(problem: &CertificateError, whose: &str) -> String {
+fn describe_certificate_error(problem: &CertificateError, whose: &str) -> String {
     match problem {
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             format!("{whose} is not from a trusted CA")

@@ -19,7 +19,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 /// Maximum number of handshakes started before yielding to other tasks.
-const STARTS_AT_ONCE: usize = 2;
+const STARTS_PER_YIELD_MAX: usize = 2;
 /// A caller that has waited this long moves to the back of the queue. Clients give up after 7.5 to 10 s, so a longer
 /// queue would only serve callers that leave before their welcome arrives.
 const WAIT_MAX: Duration = Duration::from_secs(5);
@@ -40,7 +40,7 @@ pub(crate) struct Waiting<'a> {
 
 impl Default for HandshakeQueue {
     fn default() -> Self {
-        HandshakeQueue { starts: Semaphore::new(STARTS_AT_ONCE), arrivals: Mutex::default() }
+        HandshakeQueue { starts: Semaphore::new(STARTS_PER_YIELD_MAX), arrivals: Mutex::default() }
     }
 }
 
@@ -66,7 +66,7 @@ impl HandshakeQueue {
 
 impl Waiting<'_> {
     /// Waits until the caller's handshake may start. Returns false if the caller has disconnected.
-    pub(crate) async fn turn(&self, has_gone: impl Fn() -> bool) -> bool {
+    pub(crate) async fn wait_for_turn(&self, has_gone: impl Fn() -> bool) -> bool {
         loop {
             let turn = async {
                 let _permit = self.queue.starts.acquire().await;
@@ -95,7 +95,7 @@ impl Drop for Waiting<'_> {
 impl HandshakeQueue {
     /// Keeps all callers waiting until the result is dropped.
     pub(crate) fn block(&self) -> impl Sized {
-        self.starts.try_acquire_many(STARTS_AT_ONCE as u32).expect("no caller has a permit")
+        self.starts.try_acquire_many(STARTS_PER_YIELD_MAX as u32).expect("no caller has a permit")
     }
 }
 
@@ -113,25 +113,25 @@ mod tests {
         let queue = HandshakeQueue::default();
         let begun = Cell::new(0);
         let caller = async |_| {
-            queue.arrive().turn(|| false).await;
+            queue.arrive().wait_for_turn(|| false).await;
             begun.set(begun.get() + 1);
         };
         let other_task = async {
             while begun.get() < 20 {
                 let before = begun.get();
                 tokio::task::yield_now().await;
-                assert!(begun.get() - before <= STARTS_AT_ONCE);
+                assert!(begun.get() - before <= STARTS_PER_YIELD_MAX);
             }
         };
         tokio::join!(biased; join_all((0..20).map(caller)), other_task);
     }
 
     #[tokio::test]
-    async fn no_handshake_starts_for_a_caller_that_leaves_while_others_start_theirs() {
+    async fn no_handshake_starts_for_a_caller_that_disconnects_while_others_start_theirs() {
         let queue = HandshakeQueue::default();
         let begun = Cell::new(0);
         let caller = async |_| {
-            if queue.arrive().turn(|| begun.get() >= 5).await {
+            if queue.arrive().wait_for_turn(|| begun.get() >= 5).await {
                 begun.set(begun.get() + 1);
             }
         };
@@ -146,7 +146,7 @@ mod tests {
         let blocked = queue.block();
         let caller = async |arrives_s: u64| {
             sleep(Duration::from_secs(arrives_s)).await;
-            queue.arrive().turn(|| false).await;
+            queue.arrive().wait_for_turn(|| false).await;
             served.borrow_mut().push(arrives_s);
         };
         let unblock = async {
@@ -158,14 +158,14 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_caller_that_has_gone_leaves_a_queue_that_stands_still() {
+    async fn a_disconnected_caller_is_removed_from_a_stalled_queue() {
         let queue = HandshakeQueue::default();
         let _blocked = queue.block();
-        assert!(!queue.arrive().turn(|| true).await);
+        assert!(!queue.arrive().wait_for_turn(|| true).await);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_longest_wait_is_that_of_the_earliest_caller_that_still_waits() {
+    async fn the_longest_wait_is_measured_from_the_oldest_waiting_caller() {
         let queue = HandshakeQueue::default();
         let first = queue.arrive();
         sleep(Duration::from_secs(2)).await;

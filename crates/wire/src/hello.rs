@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hello_of_a_callback_or_standby_connection_is_an_outdated_client() {
+    fn a_callback_or_standby_hello_is_treated_as_an_outdated_client() {
         for role in [2, 3] {
             let hello = [&MAGIC[..], &VERSION.to_le_bytes(), &[role], &[0; 16], &[7; 24]].concat();
             let read = runtime().block_on(Hello::read(&mut &hello[..]));
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn another_protocol_and_another_version_are_different_errors() {
+    fn a_wrong_protocol_and_a_wrong_version_give_different_errors() {
         runtime().block_on(async {
             let mut http: &[u8] = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n0123456789012345678901234567890123456789";
             assert_matches!(Hello::read(&mut http).await, Err(HelloError::NotPlumeria));

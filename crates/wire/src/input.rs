@@ -50,7 +50,7 @@ pub fn or_variable<T, E: Display>(
 
 /// Returns the value of the variable `name`, or `None` if it is unset or empty.
 pub fn variable(name: &str) -> Option<OsString> {
-    std::env::var_os(name).map(|value| without_wrapping(&value).to_owned()).filter(|value| !value.is_empty())
+    std::env::var_os(name).map(|value| strip_env_file_wrapping(&value).to_owned()).filter(|value| !value.is_empty())
 }
 
 fn parse_variable<T, E: Display>(
@@ -58,13 +58,13 @@ fn parse_variable<T, E: Display>(
     value: Option<OsString>,
     parse: impl FnOnce(&OsStr) -> Result<T, E>,
 ) -> Result<Option<T>, String> {
-    let value = value.as_deref().map(without_wrapping).filter(|value| !value.is_empty());
+    let value = value.as_deref().map(strip_env_file_wrapping).filter(|value| !value.is_empty());
     value.map(parse).transpose().map_err(|problem| format!("invalid environment variable {name}: {problem}"))
 }
 
 /// Strips what env files leave around a value: a byte order mark, whitespace (including the carriage return of a
 /// Windows line ending), and one pair of quotes.
-fn without_wrapping(value: &OsStr) -> &OsStr {
+fn strip_env_file_wrapping(value: &OsStr) -> &OsStr {
     let value = value.as_bytes();
     let value = value.strip_prefix("\u{feff}".as_bytes()).unwrap_or(value).trim_ascii();
     let unquoted = match value {
@@ -131,13 +131,13 @@ fn path_problem(path: &str) -> Option<String> {
 
     // Stray characters were copied along with the path. Spaces and apostrophes are normal in the middle of one.
     if first.is_whitespace() {
-        return Some(format!("it begins with {}", name(first)));
+        return Some(format!("it begins with {}", describe_character(first)));
     }
     if last == '\r' {
         return Some("it ends with a carriage return from a Windows line ending; use Unix line endings".into());
     }
     if last.is_whitespace() {
-        return Some(format!("it ends with {}", name(last)));
+        return Some(format!("it ends with {}", describe_character(last)));
     }
     let wrong_character = if first == '\'' || last == '\'' {
         find_character(path, |c| c == '\'')
@@ -223,7 +223,7 @@ impl FromStr for Endpoints {
         let endpoint = |item: &str| item.parse::<Endpoint>().map_err(|error| error.to_string());
         let parsed = items(list)?.into_iter().map(endpoint).collect::<Result<_, _>>().map(Endpoints);
         // A password can contain a comma, so the invalid item may look harmless on its own.
-        parsed.map_err(|line| if can_be_secret(list) { EndpointError::of_secret().to_string() } else { line })
+        parsed.map_err(|line| if can_be_secret(list) { EndpointError::for_secret_input().to_string() } else { line })
     }
 }
 
@@ -264,7 +264,7 @@ pub fn line_of(text: &[u8], at: usize) -> usize {
 /// Finds the first character that matches `is_wrong`, and returns its name and position, as in "';' (character 4)".
 pub fn find_character(text: &str, is_wrong: impl Fn(char) -> bool) -> Option<String> {
     let found = text.chars().enumerate().find(|(_, character)| is_wrong(*character));
-    found.map(|(index, character)| format!("{} (character {})", name(character), index + 1))
+    found.map(|(index, character)| format!("{} (character {})", describe_character(character), index + 1))
 }
 
 /// Whether this is a typographic quote, an invisible character or a special space, which word processors and web pages
@@ -275,7 +275,7 @@ fn is_stray(character: char) -> bool {
 }
 
 /// Describes a character so that the reader can find it, even if it is invisible.
-fn name(character: char) -> String {
+fn describe_character(character: char) -> String {
     match character {
         '\r' => "a carriage return".into(),
         '\n' => "a newline".into(),
@@ -318,14 +318,14 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_is_read_without_what_env_files_leave_around_it() {
+    fn a_variable_is_stripped_of_env_file_wrapping() {
         for value in ["7", "7\r", "7\r\n", " 7 ", "\"7\"", "'7'", "\"7\"\r", "\u{feff}7"] {
             assert_eq!(from_variable(value.as_bytes()), Ok(Some(7)), "{value:?}");
         }
     }
 
     #[test]
-    fn an_error_about_a_variable_names_it_and_a_flag_hides_the_variable() {
+    fn an_error_names_the_variable_and_a_flag_overrides_the_variable() {
         let line = from_variable::<u64>(b"seven").expect_err("not a number");
         assert!(line.starts_with("invalid environment variable LOCK_X: "), "{line}");
         let line = from_variable::<u64>(b"\xe4").expect_err("not text");
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_that_no_shell_has_expanded_or_that_has_kept_its_quotes_is_refused() {
+    fn an_unexpanded_or_still_quoted_path_is_rejected() {
         for (text, expected) in [
             ("", "it is empty"),
             ("~/plumeria", "'~' is not expanded"),
@@ -361,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn a_duration_has_a_unit_that_cannot_be_mistaken() {
+    fn a_duration_needs_an_unambiguous_unit() {
         for (text, seconds) in [("0", 0), (" 1m ", 60), ("5min", 300), ("1h 30m", 5400), ("1.5h", 5400)] {
             assert_eq!(duration(text), Ok(Duration::from_secs(seconds)), "{text}");
         }

@@ -14,12 +14,12 @@ use socket2::SockRef;
 use tokio::net::{TcpListener, UnixListener, UnixStream, lookup_host};
 
 use crate::connection::Socket;
-use crate::descriptors::high_copy;
+use crate::descriptors::dup_to_high_fd;
 use crate::{Connection, Endpoint};
 
 /// Size of the accept backlog, which the system may cap. When a primary fails, all its clients reconnect at once, and a
 /// client that finds the backlog full only retries after a second.
-const WAITING_MAX: i32 = 4096;
+const BACKLOG_MAX: i32 = 4096;
 
 /// The bound sockets of one endpoint.
 #[derive(Debug)]
@@ -54,7 +54,7 @@ impl Listener {
             Endpoint::Unix(path) => {
                 remove_dead_socket(path).await?;
                 let listener = UnixListener::bind(path)?;
-                SockRef::from(&listener).listen(WAITING_MAX)?;
+                SockRef::from(&listener).listen(BACKLOG_MAX)?;
                 Bound::Unix(listener)
             }
         };
@@ -71,7 +71,7 @@ impl Listener {
     pub fn close_first(&mut self) {
         let Bound::Tcp { sockets, .. } = &mut self.socket else { return };
         for socket in sockets {
-            match high_copy(&*socket).and_then(|copy| TcpListener::from_std(copy.into())) {
+            match dup_to_high_fd(&*socket).and_then(|copy| TcpListener::from_std(copy.into())) {
                 Ok(copy) => *socket = copy,
                 Err(error) => tracing::debug!(%error, "cannot move a listener to a high file descriptor"),
             }
@@ -118,7 +118,7 @@ async fn bind_local(addresses: impl Iterator<Item = SocketAddr>) -> io::Result<V
             Err(error) if is_not_local(&error) => continue,
             Err(error) => return Err(error),
         };
-        SockRef::from(&socket).listen(WAITING_MAX)?;
+        SockRef::from(&socket).listen(BACKLOG_MAX)?;
         sockets.push(socket);
         // The system would pick a different port for each address.
         if address.port() == 0 {
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn connections_are_accepted_at_each_address_and_one_that_is_in_use_is_an_error() {
+    async fn every_address_accepts_connections_and_an_address_in_use_is_an_error() {
         let bind = async || TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let listener = Listener { socket: Bound::Tcp { sockets: vec![bind().await, bind().await], turn: 0.into() } };
         for address in listener.addresses().flat_map(|address| [address; 2]) {

@@ -27,22 +27,22 @@ use crate::per_process::{PerProcess, lock};
 /// Timeout for the first answer about a name. The system tries the second name server after 5 s.
 const FIRST_ANSWER_MAX: Duration = Duration::from_secs(12);
 /// How long an answer is reused without another lookup, unless a dial fails.
-const FRESH: Duration = Duration::from_secs(5);
+const CACHE_TTL: Duration = Duration::from_secs(5);
 /// Maximum number of cached names, and thus of concurrent lookups. A cluster has fewer members than this.
 const NAMES_MAX: usize = 64;
 /// How long a failed address is moved to the end of the dial order.
-const AVOIDED: Duration = Duration::from_secs(10);
+const FAILED_ADDRESS_PENALTY: Duration = Duration::from_secs(10);
 /// Error kind for a temporary name server failure.
 const TEMPORARY: io::ErrorKind = io::ErrorKind::ResourceBusy;
 
 /// Returns this process's lookup table.
 pub(crate) fn of_this_process() -> &'static LookUps {
     static HOSTS: PerProcess<LookUps> = PerProcess::new();
-    HOSTS.get(|| LookUps::new(ask_system))
+    HOSTS.get(|| LookUps::new(system_resolve))
 }
 
 /// Resolves `HOST:PORT`. The standard library does not report whether a failure is temporary.
-fn ask_system(address: &str) -> io::Result<Vec<SocketAddr>> {
+fn system_resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     let (host, port) = address.rsplit_once(':').ok_or(io::ErrorKind::InvalidInput)?;
     let hints = AddrInfoHints { socktype: SockType::Stream.into(), ..AddrInfoHints::default() };
     let found =
@@ -57,7 +57,7 @@ fn ask_system(address: &str) -> io::Result<Vec<SocketAddr>> {
 
 /// Which of a name's addresses to dial first.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Turn {
+pub(crate) enum DialOrder {
     /// The one that answered last.
     Same,
     /// The one after it.
@@ -83,21 +83,21 @@ struct Name {
     started_at: Instant,
     /// Result of the last lookup. The sender lives as long as the lookup's thread.
     result: watch::Receiver<Option<Resolved>>,
-    dials: Dials,
+    dials: RecentDials,
 }
 
 /// Results of recent dials to a name.
 #[derive(Default)]
-struct Dials {
+struct RecentDials {
     /// Address that answered last.
     answered: Option<SocketAddr>,
-    /// Addresses that failed within [`AVOIDED`], with the time of the failure.
+    /// Addresses that failed within [`FAILED_ADDRESS_PENALTY`], with the time of the failure.
     failed: BTreeMap<SocketAddr, Instant>,
 }
 
 impl Name {
     fn is_fresh(&self) -> bool {
-        self.resolved_at.is_some_and(|resolved_at| resolved_at.elapsed() < FRESH)
+        self.resolved_at.is_some_and(|resolved_at| resolved_at.elapsed() < CACHE_TTL)
     }
 
     fn is_being_looked_up(&self) -> bool {
@@ -190,13 +190,13 @@ impl LookUps {
     }
 
     /// Sorts a name's addresses into dial order.
-    pub(crate) fn arrange(&self, name: &str, addresses: &mut [SocketAddr], turn: Turn) {
+    pub(crate) fn sort_for_dialling(&self, name: &str, addresses: &mut [SocketAddr], turn: DialOrder) {
         let mut names = lock(&self.names);
         let Some(Name { dials, .. }) = names.get_mut(name) else { return };
         if let Some(index) = addresses.iter().position(|address| Some(*address) == dials.answered) {
-            addresses.rotate_left(index + usize::from(turn == Turn::Next));
+            addresses.rotate_left(index + usize::from(turn == DialOrder::Next));
         }
-        dials.failed.retain(|_, failed_at| failed_at.elapsed() < AVOIDED);
+        dials.failed.retain(|_, failed_at| failed_at.elapsed() < FAILED_ADDRESS_PENALTY);
         addresses.sort_by_key(|address| dials.failed.get(address).copied());
     }
 
@@ -275,30 +275,30 @@ pub(crate) mod tests {
             self.to_answer.send(answer).expect("it is asked");
         }
 
-        fn asked(&self) -> usize {
+        fn query_count(&self) -> usize {
             self.asked.load(Ordering::Relaxed)
         }
     }
 
     #[test]
     fn the_system_resolves_localhost_with_the_port() {
-        assert!(ask_system("localhost:7101").expect("a known name").contains(&AT));
+        assert!(system_resolve("localhost:7101").expect("a known name").contains(&AT));
     }
 
     #[tokio::test]
-    async fn dials_share_a_look_up_until_one_of_them_fails() {
+    async fn dials_share_a_lookup_until_one_of_them_fails() {
         let server = NameServer::start();
         server.answers(Ok(AT));
         let both = tokio::join!(server.look_ups.find("host:1", TIMEOUT), server.look_ups.find("host:1", TIMEOUT));
         assert_eq!((both.0.expect("an answer"), both.1.expect("an answer")), (vec![AT], vec![AT]));
         server.look_ups.find("host:1", TIMEOUT).await.expect("known");
-        assert_eq!(server.asked(), 1);
+        assert_eq!(server.query_count(), 1);
         server.look_ups.on_failure("host:1", AT);
         server.answers(Ok(AT));
         server.look_ups.find("host:1", TIMEOUT).await.expect("an answer");
-        assert_eq!(server.asked(), 2);
+        assert_eq!(server.query_count(), 2);
         assert_eq!(server.look_ups.find("127.0.0.1:7101", TIMEOUT).await.expect("no name"), [AT]);
-        assert_eq!(server.asked(), 2);
+        assert_eq!(server.query_count(), 2);
     }
 
     #[tokio::test]

@@ -46,7 +46,7 @@ pub(crate) fn certificates(bytes: Vec<u8>) -> Result<Vec<(usize, CertificateDer<
         }
     }
     if found.is_empty() {
-        return Err(format!("no certificate in PEM format; {}", content(&sections)));
+        return Err(format!("no certificate in PEM format; {}", describe_content(&sections)));
     }
     Ok(found)
 }
@@ -55,7 +55,7 @@ pub(crate) fn certificates(bytes: Vec<u8>) -> Result<Vec<(usize, CertificateDer<
 pub(crate) fn private_key(bytes: Vec<u8>) -> Result<PrivateKeyDer<'static>, String> {
     let sections = sections(bytes)?;
     let Some(key) = sections.iter().find(|section| section.label.ends_with("PRIVATE KEY")) else {
-        return Err(format!("no private key in PEM format; {}", content(&sections)));
+        return Err(format!("no private key in PEM format; {}", describe_content(&sections)));
     };
     let line = key.line;
     if key.label.starts_with("ENCRYPTED") || key.body.contains("ENCRYPTED") {
@@ -102,12 +102,12 @@ fn sections(mut bytes: Vec<u8>) -> Result<Vec<Section>, String> {
     let mut from = 0;
     while let Some(distance) = text[from..].find(BEGIN) {
         let begin = from + distance;
-        check_outside(&text, from..begin)?;
+        check_between_sections(&text, from..begin)?;
         let (section, end) = section_at(&text, begin)?;
         sections.push(section);
         from = end;
     }
-    check_outside(&text, from..text.len())?;
+    check_between_sections(&text, from..text.len())?;
     Ok(sections)
 }
 
@@ -138,7 +138,7 @@ fn section_at(text: &str, begin: usize) -> Result<(Section, usize), String> {
 }
 
 /// Rejects fragments of a section in the text between sections.
-fn check_outside(text: &str, part: Range<usize>) -> Result<(), String> {
+fn check_between_sections(text: &str, part: Range<usize>) -> Result<(), String> {
     let outside = &text[part.clone()];
     if let Some(at) = outside.find(END) {
         let line = line_of(text.as_bytes(), part.start + at);
@@ -163,7 +163,7 @@ fn begins_certificate(line: &str) -> bool {
 }
 
 /// Describes the content of a file that lacks the expected section, for an error.
-fn content(sections: &[Section]) -> String {
+fn describe_content(sections: &[Section]) -> String {
     match sections {
         [] => "the file has no '-----BEGIN' line".into(),
         [section, ..] => format!("the file contains a {}", section.label.to_lowercase()),
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_is_refused_with_the_position_and_the_cause() {
+    fn a_damaged_file_is_rejected_with_the_position_and_the_cause() {
         for (text, expected) in [
             (String::new(), "no certificate in PEM format; the file has no '-----BEGIN' line"),
             (
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_private_key_that_cannot_be_used_is_refused_with_the_cause() {
+    fn an_unusable_private_key_is_rejected_with_the_cause() {
         let key = |label: &str| CERTIFICATE.replace("CERTIFICATE", label);
         for (text, expected) in [
             (key("CERTIFICATE"), "no private key in PEM format; the file contains a certificate"),

@@ -17,7 +17,7 @@ use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
 /// Fixed cost of each read on top of its bytes, to account for the system calls.
-const READ_BYTES: usize = 128;
+const READ_OVERHEAD_BYTES: usize = 128;
 
 /// The read budget of a group of connections; see [`Connection::with_read_share`](crate::Connection::with_read_share).
 #[derive(Debug)]
@@ -91,7 +91,7 @@ impl SharedReader {
         ready!(read(cx, &mut part))?;
         let bytes = part.filled().len();
         buf.advance(bytes);
-        self.payment = self.share.pay(bytes + READ_BYTES);
+        self.payment = self.share.pay(bytes + READ_OVERHEAD_BYTES);
         Poll::Ready(Ok(()))
     }
 }

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_read_as_in_the_shared_table() {
+    fn durations_are_formatted_as_in_the_shared_table() {
         let rows = include_str!("../../../spec/durations.txt").lines();
         for row in rows.filter(|row| !row.is_empty() && !row.starts_with('#')) {
             let (nanoseconds, text) = row.split_once(' ').expect("two columns");

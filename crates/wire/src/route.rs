@@ -33,9 +33,9 @@ pub const DIAL_TIMEOUT_MAX: Duration = Duration::from_secs(1);
 const GROWN_TIMEOUT_MAX: Duration = Duration::from_secs(8);
 /// A timeout only grows beyond [`DIAL_TIMEOUT_MAX`] while this many dials still fit in the lease. A session would not
 /// survive on a slower link.
-const GROWN_DIALS_IN_LEASE: u32 = 3;
+const MIN_DIALS_PER_LEASE: u32 = 3;
 /// Number of dials that fit in one lease. With more servers than this, each dial gets a smaller share of the lease.
-const DIALS_IN_LEASE: usize = 5;
+const DIALS_PER_LEASE: usize = 5;
 /// Maximum number of servers whose last responses are kept for an error message.
 const TRIED_MAX: usize = 16;
 /// Number of rounds in which every server must be outdated before the search is considered hopeless. One round is not
@@ -129,9 +129,9 @@ pub fn dial_timeout(lease: Duration, servers: usize, silences: usize, least: Dur
     // With n servers, every (n + 1)th silent dial gets the long timeout, so each server gets it in turn.
     let is_long = (silences + 1).is_multiple_of(servers + 1);
     let silent_rounds = if is_long { silences / servers.max(1) } else { 0 };
-    let dials = u32::try_from(DIALS_IN_LEASE.max(servers + 2)).unwrap_or(u32::MAX);
+    let dials = u32::try_from(DIALS_PER_LEASE.max(servers + 2)).unwrap_or(u32::MAX);
     let first = (lease / dials).min(DIAL_TIMEOUT_MAX).max(least);
-    let longest = (lease / GROWN_DIALS_IN_LEASE).clamp(DIAL_TIMEOUT_MAX, GROWN_TIMEOUT_MAX);
+    let longest = (lease / MIN_DIALS_PER_LEASE).clamp(DIAL_TIMEOUT_MAX, GROWN_TIMEOUT_MAX);
     first.saturating_mul(1 << silent_rounds.min(10)).min(longest)
 }
 
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_are_tried_in_turn_without_pause_and_then_with_growing_ones() {
+    fn servers_are_tried_in_turn_without_delay_and_then_with_backoff() {
         let mut route = route(&[1, 2]);
         let pauses: Vec<u128> = (0..8).map(|_| route.next_server().1.as_millis()).collect();
         assert_eq!(pauses, [0, 0, 25, 0, 50, 0, 100, 0]);
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn two_servers_that_name_each_other_do_not_hide_the_third() {
+    fn two_servers_that_redirect_to_each_other_do_not_hide_the_third() {
         let mut route = route(&[1, 2, 3]);
         let mut seen = Vec::new();
         for _ in 0..10 {
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn every_server_of_a_long_list_is_asked_before_the_lease_ends() {
+    fn every_server_in_a_long_list_is_tried_before_the_lease_expires() {
         let mut route = route(&[1, 2, 3, 4, 5, 6]);
         let lease = Duration::from_secs(1);
         let all_dead: Duration = (0..6).map(|_| (route.next_server(), route.dial_timeout(lease)).1).sum();

@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_message_keeps_all_but_the_secrets_of_the_table() {
+    fn only_the_secrets_in_the_table_are_redacted_from_a_message() {
         let rows = include_str!("../../../spec/secrets.txt").lines().filter_map(|line| line.split_once(' '));
         for (kind, text) in rows.filter(|(kind, _)| *kind != "#") {
             let text = text.replace("<LF>", "\n");

@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn the_set_has_the_documented_bytes() {
+    fn the_set_has_the_documented_encoding() {
         assert_eq!(plain_hello(Hello::wanting(0, [2, 67]))[27..], [&[0; 8][..], &[0x0c], &[0; 15]].concat());
         assert_eq!(TWO_AND_THREE.protocol(), b"plumeria-wants-000000000000000c");
     }
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_caller_that_leaves_within_its_first_message_ends_the_wait() {
+    async fn a_caller_that_disconnects_during_its_first_message_ends_the_wait() {
         let (mut caller, listener) = pair();
         caller.write_all(&client_hello(&[])[..20]).await.expect("written");
         drop(caller);

@@ -227,12 +227,12 @@ mod tests {
     const OUTAGE: Result<u32, &str> = Err("outage");
 
     /// Opens sessions according to a script. Once the script runs out, a search never finishes.
-    struct Scripted {
+    struct ScriptedSessions {
         searches: RefCell<VecDeque<Result<u32, &'static str>>>,
         current: Cell<Option<u32>>,
     }
 
-    impl SessionSource for Scripted {
+    impl SessionSource for ScriptedSessions {
         type Session = u32;
         type OpenError = &'static str;
         type Error = String;
@@ -268,7 +268,8 @@ mod tests {
         searches: &[Result<u32, &'static str>],
         failures: Vec<AttemptError<String>>,
     ) -> Result<u32, String> {
-        let source = Scripted { searches: RefCell::new(searches.iter().copied().collect()), current: Cell::new(None) };
+        let source =
+            ScriptedSessions { searches: RefCell::new(searches.iter().copied().collect()), current: Cell::new(None) };
         let failures = RefCell::new(VecDeque::from(failures));
         across_sessions(&source, limit, |session| {
             std::future::ready(failures.borrow_mut().pop_front().map_or(Ok(session), Err))
@@ -298,7 +299,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn c6_an_unanswered_attempt_is_repeated_within_the_limit_and_a_failed_one_never() {
+    async fn c6_an_unanswered_attempt_is_retried_within_the_limit_but_a_failed_one_is_not() {
         let limit = |total| OutageLimit::total(Instant::now(), total);
         let unanswered = || vec![AttemptError::Unanswered("silent".to_owned())];
         assert_eq!(call(limit(HOUR), &[Ok(1)], unanswered()).await, Ok(1));

@@ -18,7 +18,7 @@ use crate::core::opening::Opening;
 use crate::core::session::{DEFAULT_LEASE, nanoseconds};
 use crate::core::session_events::CacheLimits;
 use crate::error::{ConnectError, RecoveryError};
-use crate::shell::clerk::{ClerkThread, Join, Link, Served, Start};
+use crate::shell::clerk::{ClerkThread, JoinRequest, Link, ServedSession, Start};
 use crate::shell::clock::Clock;
 use crate::shell::connection::cluster::{Cluster, ClusterIdentity};
 use crate::shell::connection::search::Search;
@@ -33,9 +33,9 @@ use crate::shell::state::{Observer, StateChange};
 /// Maximum length of a client or host name in the protocol.
 const IDENTITY_MAX_BYTES: usize = 255;
 /// How often a session that opened late checks for its first renewal.
-const RENEWAL_CHECK: Duration = Duration::from_millis(2);
+const RENEWAL_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How often [`LockClient::until_lease_is_fresh`] checks the lease.
-const FRESH_CHECK: Duration = Duration::from_millis(20);
+const FRESH_LEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The recovery group and its hook, or the reason the group's name is invalid.
 type Recovery = Result<RecoveryHook, NameError>;
@@ -263,7 +263,7 @@ impl Builder {
                     limit: self.connect_timeout,
                     answers: self.answers.clone(),
                 };
-                let is_first = link.join(Join { search, start: self.start(Arc::clone(&link), answer) })?;
+                let is_first = link.join(JoinRequest { search, start: self.start(Arc::clone(&link), answer) })?;
                 match connected.await {
                     Ok(connected) => return Ok(with_fresh_lease(connected?).await),
                     // The shared connection's thread exited when its last session ended.
@@ -305,7 +305,7 @@ impl Builder {
         let limits = self.limits;
         let mut observer = self.observer.clone();
         let cluster = Arc::clone(&link.cluster);
-        let seen = cluster.identity.greatest_number();
+        let seen = cluster.identity.highest_token_or_id();
         let started = Instant::now();
         Box::new(move |opened| {
             // The clerk drops `in_use` when it has let go of the session, which the client detects through `served`.
@@ -333,7 +333,7 @@ impl Builder {
 
             // If the caller has dropped the future, this drops the client, which ends the session.
             drop(answer.send(client));
-            parts.map(|parts| Served { parts, observer, in_use })
+            parts.map(|parts| ServedSession { parts, observer, in_use })
         })
     }
 
@@ -349,7 +349,11 @@ impl Builder {
     /// The clerk thread chooses the nonce. This thread's random number generator may be a copy from before a fork, so
     /// two processes could get the same nonce, and with it the same session (L3).
     fn opening(&self) -> Opening {
-        let identity = ClientIdentity { client: cut(&self.name), host: cut(&host_name()), pid: std::process::id() };
+        let identity = ClientIdentity {
+            client: truncate_name(&self.name),
+            host: truncate_name(&host_name()),
+            pid: std::process::id(),
+        };
         Opening::without_nonce(u64::try_from(self.lease.as_millis()).unwrap_or(u64::MAX), identity)
     }
 }
@@ -361,7 +365,7 @@ async fn with_fresh_lease(client: LockClient) -> LockClient {
     let (left, first_ns) = shared.lease.left_and_deadline();
     if left < shared.lease_length() / 10 * 7 {
         while matches!(shared.lease.left_and_deadline(), (left, until_ns) if until_ns == first_ns && !left.is_zero()) {
-            shared.sleep(RENEWAL_CHECK).await;
+            shared.sleep(RENEWAL_POLL_INTERVAL).await;
         }
     }
     client
@@ -377,12 +381,13 @@ impl LockClient {
         let mut in_force_for = Duration::ZERO;
         let lease = shared.lease_length();
         while shared.lease.left() < lease / 5 * 3 && in_force_for < lease && !shared.is_over() && !self.is_inherited() {
-            shared.sleep(FRESH_CHECK).await;
-            in_force_for = if shared.lease.left().is_zero() { Duration::ZERO } else { in_force_for + FRESH_CHECK };
+            shared.sleep(FRESH_LEASE_POLL_INTERVAL).await;
+            in_force_for =
+                if shared.lease.left().is_zero() { Duration::ZERO } else { in_force_for + FRESH_LEASE_POLL_INTERVAL };
         }
     }
 }
 
-fn cut(text: &str) -> String {
+fn truncate_name(text: &str) -> String {
     text[..text.floor_char_boundary(IDENTITY_MAX_BYTES)].to_owned()
 }

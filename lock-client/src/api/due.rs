@@ -24,8 +24,8 @@ use crate::shell::locks::unused::Unused;
 /// How long a job that is due waits for its lock, if the holder is not running the job.
 pub const JOB_WAIT: Duration = Duration::from_secs(5);
 /// The pause between lookups doubles from the first of these values up to the second.
-const LOOK_PAUSE_MIN: Duration = Duration::from_millis(10);
-const LOOK_PAUSE_MAX: Duration = Duration::from_millis(500);
+const LOOKUP_PAUSE_MIN: Duration = Duration::from_millis(10);
+const LOOKUP_PAUSE_MAX: Duration = Duration::from_millis(500);
 
 /// The result of [`LockClient::acquire_if_due`].
 #[derive(Debug)]
@@ -79,7 +79,7 @@ struct Caller<'a> {
 
 impl Caller<'_> {
     async fn acquire_or_skip(&self, unused: Unused) -> Result<Due, AcquireError> {
-        let first_look = Box::pin(self.look()).shared();
+        let first_look = Box::pin(self.look_up_job()).shared();
         let acquired = {
             // The lookup is polled first, so that its commit does not queue behind the acquire's.
             let skip = pin!(self.until_skipped(first_look.clone()));
@@ -108,7 +108,7 @@ impl Caller<'_> {
     async fn until_skipped(&self, first_look: impl Future<Output = Option<Job>>) -> Due {
         let began = Instant::now();
         let mut latest = first_look.await;
-        let mut pause = LOOK_PAUSE_MIN;
+        let mut pause = LOOKUP_PAUSE_MIN;
         loop {
             if let Some(mark) = self.finished_run(latest.as_ref()) {
                 return Due::Done(mark);
@@ -128,8 +128,8 @@ impl Caller<'_> {
             }
 
             self.client.shared().sleep(pause.max(wait_left)).await;
-            pause = LOOK_PAUSE_MAX.min(2 * pause);
-            latest = self.look().await;
+            pause = LOOKUP_PAUSE_MAX.min(2 * pause);
+            latest = self.look_up_job().await;
         }
     }
 
@@ -141,7 +141,7 @@ impl Caller<'_> {
     }
 
     /// Errors are ignored, because the acquire reports them too.
-    async fn look(&self) -> Option<Job> {
+    async fn look_up_job(&self) -> Option<Job> {
         self.client.latest_run(self.name).await.ok().flatten()
     }
 

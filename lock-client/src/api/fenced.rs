@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_below_the_greatest_that_has_written_is_refused_and_changes_nothing() {
+    fn a_token_below_the_highest_that_has_written_is_rejected_and_changes_nothing() {
         let store = FencedStore::new(Vec::new());
         assert!(store.write(FencingToken(0), |all| all.push('z')).is_err(), "no grant has token 0");
         store.write(FencingToken(5), |all| all.push('a')).expect("the first");
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_refuses_the_late_write_of_an_earlier_grant_also_after_a_restart() {
+    fn a_read_fences_off_a_late_write_from_an_earlier_grant_even_after_a_restart() {
         let slow = FencingToken(33);
         let quick = FencingToken(34);
         let store = FencedStore::new(0);
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_do_not_refuse_each_other() {
+    fn readers_do_not_fence_each_other_off() {
         let store = FencedStore::new(7);
         assert_eq!(store.read(FencingToken(6), |value| *value), Ok(7));
         assert_eq!(store.read(FencingToken(4), |value| *value), Ok(7));
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_store_refuses_the_same_tokens() {
+    fn a_restarted_store_rejects_the_same_tokens() {
         let before = FencedStore::new(());
         before.write(FencingToken(9), |()| ()).expect("the first");
         let after = FencedStore::with_greatest((), before.greatest());

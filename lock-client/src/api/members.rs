@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_change_of_the_members_without_an_answer_is_unknown_and_not_refused() {
+    async fn an_unanswered_membership_change_is_reported_as_unknown_rather_than_rejected() {
         let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("a free port");
         let endpoint = listener.address().expect("a port").to_string();
         let member = async {

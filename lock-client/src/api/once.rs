@@ -169,7 +169,7 @@ impl LockClient {
     /// See [`QueryError`].
     pub async fn latest_run(&self, name: impl AsRef<str>) -> Result<Option<Job>, QueryError> {
         let period = Period::new(0, 1).expect("1 ms is a valid length");
-        let question = check(self.shared(), LockName::new(name.as_ref())?, FencingToken(0), period);
+        let question = check_only_request(self.shared(), LockName::new(name.as_ref())?, FencingToken(0), period);
         Ok(begin_run(self.shared(), &question.into()).await?.latest)
     }
 }
@@ -218,13 +218,13 @@ impl Run {
     /// # Errors
     /// See [`OnceError`].
     pub async fn end(&self, outcome: RunOutcome) -> Result<(), OnceError> {
-        let ended_ms = ms_since_1970(SystemTime::now());
-        self.guard.until_answered(|| self.report(outcome, ended_ms)).await
+        let ended_ms = unix_time_ms(SystemTime::now());
+        self.guard.retry_until_answered(|| self.report(outcome, ended_ms)).await
     }
 
     /// Like [`Run::end`] for a failure, but makes only one attempt.
     pub(crate) async fn fail_promptly(&self) -> Result<(), OnceError> {
-        self.report(RunOutcome::Failed { status: None }, ms_since_1970(SystemTime::now())).await
+        self.report(RunOutcome::Failed { status: None }, unix_time_ms(SystemTime::now())).await
     }
 
     async fn report(&self, outcome: RunOutcome, ended_ms: u64) -> Result<(), OnceError> {
@@ -260,7 +260,7 @@ impl LockGuard {
         let marks_on_success = retry == Retry::AfterFailure;
         let begin = BeginRun { mark, schedule, marks_on_success, reports_end };
         let ask = || async { other_mark(begin_run(&shared, &begin).await?.marked) };
-        if let Some(other) = self.until_answered(ask).await? {
+        if let Some(other) = self.retry_until_answered(ask).await? {
             return Ok(Err(other));
         }
         // After an outage, this reply can arrive before the reply to the renewal.
@@ -272,7 +272,7 @@ impl LockGuard {
     }
 
     /// Retries an unanswered request until the guard is lost.
-    async fn until_answered<T, F>(&self, ask: impl Fn() -> F) -> Result<T, OnceError>
+    async fn retry_until_answered<T, F>(&self, ask: impl Fn() -> F) -> Result<T, OnceError>
     where
         F: Future<Output = Result<T, OnceError>>,
     {
@@ -307,7 +307,7 @@ impl LockGuard {
     /// See [`OnceError`].
     pub async fn check_mark(&self, period: Period) -> Result<Option<Mark>, OnceError> {
         let shared = self.exclusive_session()?;
-        set_mark(&shared, check(&shared, self.name().clone(), self.token(), period)).await
+        set_mark(&shared, check_only_request(&shared, self.name().clone(), self.token(), period)).await
     }
 
     fn exclusive_session(&self) -> Result<Arc<Shared>, OnceError> {
@@ -319,13 +319,13 @@ impl LockGuard {
     }
 
     fn attempt(&self, shared: &Shared, period: Period, started: SystemTime) -> SetMark {
-        let check = check(shared, self.name().clone(), self.token(), period);
-        SetMark { started_ms: ms_since_1970(started), only_check: false, ..check }
+        let check = check_only_request(shared, self.name().clone(), self.token(), period);
+        SetMark { started_ms: unix_time_ms(started), only_check: false, ..check }
     }
 }
 
 /// Builds a request that has a new number and stores nothing.
-fn check(shared: &Shared, name: LockName, token: FencingToken, period: Period) -> SetMark {
+fn check_only_request(shared: &Shared, name: LockName, token: FencingToken, period: Period) -> SetMark {
     let number = shared.calls.next_value.fetch_add(1, Ordering::Relaxed);
     SetMark { session: shared.session_id(), name, token, number, period, started_ms: 0, only_check: true }
 }
@@ -351,6 +351,6 @@ fn other_mark(marked: Marked) -> Result<Option<Mark>, OnceError> {
     }
 }
 
-fn ms_since_1970(time: SystemTime) -> u64 {
+fn unix_time_ms(time: SystemTime) -> u64 {
     u64::try_from(time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
 }

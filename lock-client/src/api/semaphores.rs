@@ -127,7 +127,7 @@ impl Semaphore {
         let tried = async {
             let waited = shared.timeout(QUERY_TIMEOUT);
             let reason = "no primary reported whether one is free";
-            let answer = shared.within(waited, self.ask(false, &Asked::default())).await;
+            let answer = shared.within(waited, self.request_permit(false, &Asked::default())).await;
             answer.unwrap_or(Err(AcquireError::Timeout { waited, reason }.into()))
         };
         shared.confine(AcquireError::SessionLost.into(), tried).await
@@ -148,10 +148,10 @@ impl Semaphore {
     async fn wait(&self, asked: &Asked) -> Result<Permit, PermitError> {
         let problem = "the cluster neither granted nor queued the request; this is a bug, so please report it";
         let refused = || PermitError::Unsupported(problem.into());
-        self.ask(true, asked).await?.ok_or_else(refused)
+        self.request_permit(true, asked).await?.ok_or_else(refused)
     }
 
-    async fn ask(&self, wait: bool, asked: &Asked) -> Result<Option<Permit>, PermitError> {
+    async fn request_permit(&self, wait: bool, asked: &Asked) -> Result<Option<Permit>, PermitError> {
         let permits = &self.client.parts().permits;
         let held = acquire_permit(permits, &self.name, self.size, wait, asked).await?;
         Ok(held.map(|held| Permit { held, semaphore: self.clone() }))

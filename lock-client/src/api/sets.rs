@@ -9,7 +9,7 @@ use crate::api::client::LockClient;
 use crate::error::AcquireError;
 use crate::shell::locks::acquire::Wanted;
 use crate::shell::locks::guard::LockGuard;
-use crate::shell::locks::local_lock::Cells;
+use crate::shell::locks::local_lock::SetLocks;
 use crate::shell::locks::sets;
 
 impl LockClient {
@@ -53,7 +53,7 @@ impl LockClient {
     pub(crate) fn locals<N: AsRef<str>>(
         &self,
         locks: impl IntoIterator<Item = impl Borrow<(N, Mode)>>,
-    ) -> Result<(Vec<Wanted<'_>>, Cells), AcquireError> {
+    ) -> Result<(Vec<Wanted<'_>>, SetLocks), AcquireError> {
         let named = locks.into_iter().map(|lock| {
             let (name, mode) = lock.borrow();
             Ok((LockName::new(name)?, *mode))

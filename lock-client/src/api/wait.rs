@@ -65,7 +65,7 @@ impl LockClient {
         let guard = match wait {
             Wait::Unlimited => request.unlimited().await?,
             Wait::AtMost(timeout) => request.within(timeout).await?,
-            Wait::Try => request.attempt_fast().await?.ok_or(TRIED_IN_USE)?,
+            Wait::Try => request.attempt_fast().await?.ok_or(TRY_FAILED_IN_USE)?,
         };
         Ok(vec![guard])
     }
@@ -82,9 +82,9 @@ impl LockClient {
         match wait {
             Wait::Unlimited => shared.confine(AcquireError::SessionLost, acquire()).await,
             Wait::AtMost(timeout) => with_timeout(shared, &locals, timeout, acquire()).await,
-            Wait::Try => sets::attempt_all(locks, &locals, self.cache_mode).await?.ok_or(TRIED_IN_USE),
+            Wait::Try => sets::attempt_all(locks, &locals, self.cache_mode).await?.ok_or(TRY_FAILED_IN_USE),
         }
     }
 }
 
-const TRIED_IN_USE: AcquireError = AcquireError::Timeout { waited: Duration::ZERO, reason: IN_USE };
+const TRY_FAILED_IN_USE: AcquireError = AcquireError::Timeout { waited: Duration::ZERO, reason: IN_USE };

@@ -7,7 +7,7 @@ use futures::future::{Either, select};
 use lock_protocol::{FetchChanges, Listed, Listing, LockName, PermitChanges, WATCH_WAIT_MAX_MS};
 
 use crate::api::client::LockClient;
-use crate::api::operator::{Operator, Via, another_answer};
+use crate::api::operator::{Operator, Via, unexpected_answer};
 use crate::core::follower::{Follower, Question, Watched};
 use crate::core::permit_watch::{PermitWatching, SemaphoreEvent, WatchedPermits};
 use crate::core::watch::{WatchEvent, WatchQuestion, WatchedState, Watching};
@@ -17,10 +17,10 @@ use crate::shell::connection::dial::context;
 use crate::shell::connection::line::{Answer, Service};
 
 /// The timeout for a request, including its retries, while the client's calls are taking turns.
-const IN_TURN_TIMEOUT: Duration = Duration::from_secs(60);
+const TURN_TAKING_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the server may wait for a change while the client's other watches are waiting their turn, in ms. A server
 /// forgets a watch that has not polled for a minute, and this limit lets 10,000 watches take turns within that time.
-const WAIT_IN_TURN_MS: u32 = 250;
+const TURN_TAKING_WAIT_MS: u32 = 250;
 
 /// A watch on one lock, or on all locks with a given prefix; see [`LockClient::watch`].
 #[derive(Debug)]
@@ -81,9 +81,9 @@ async fn next_event<W: Asks>(
 
             // The watch sends no requests during a reported outage, and a new outage ends the wait for a reply.
             if watching.follower().is_silent() {
-                until_silence_is(false, operator).await;
+                wait_for_outage_state(false, operator).await;
             }
-            let silence = pin!(until_silence_is(true, operator));
+            let silence = pin!(wait_for_outage_state(true, operator));
             // `Left` is the outage, and `Right` is the result of the request.
             let is_answered = match select(silence, pin!(watching.ask(operator))).await {
                 Either::Right((Ok(()), _)) => true,
@@ -114,7 +114,7 @@ async fn next_event<W: Asks>(
 /// not: a primary that is cut off from the other members also reports no changes.
 ///
 /// If `wanted` is true, this waits until they show an outage. Otherwise it waits until they show none.
-async fn until_silence_is(wanted: bool, operator: &Operator) {
+async fn wait_for_outage_state(wanted: bool, operator: &Operator) {
     match &operator.0 {
         Via::Session(client) => {
             let shared = client.shared();
@@ -140,14 +140,14 @@ async fn call<R, Fut: Answer<R>>(
         timeout = timeout.max(client.shared().lease_length());
     }
     if operator.calls().is_full(kind) {
-        timeout = timeout.max(IN_TURN_TIMEOUT);
+        timeout = timeout.max(TURN_TAKING_TIMEOUT);
     }
     operator.call_within(kind, timeout, ask).await
 }
 
 /// Returns the fetch, with a shorter wait if other watches are waiting their turn.
-fn in_turn(operator: &Operator, fetch: &FetchChanges) -> FetchChanges {
-    let limit_ms = if operator.calls().is_full(CallKind::Fetch) { WAIT_IN_TURN_MS } else { WATCH_WAIT_MAX_MS };
+fn shorten_wait_if_contended(operator: &Operator, fetch: &FetchChanges) -> FetchChanges {
+    let limit_ms = if operator.calls().is_full(CallKind::Fetch) { TURN_TAKING_WAIT_MS } else { WATCH_WAIT_MAX_MS };
     FetchChanges { wait_ms: fetch.wait_ms.min(limit_ms), ..fetch.clone() }
 }
 
@@ -165,7 +165,9 @@ impl Asks for Watching {
                 self.on_page(call(operator, CallKind::Query, ask).await?);
             }
             WatchQuestion::Fetch(fetch) => {
-                let ask = async |service: Service| service.fetch_changes(context(), in_turn(operator, &fetch)).await;
+                let ask = async |service: Service| {
+                    service.fetch_changes(context(), shorten_wait_if_contended(operator, &fetch)).await
+                };
                 self.on_changes(call(operator, CallKind::Fetch, ask).await?);
             }
         }
@@ -187,13 +189,14 @@ impl Asks for PermitWatching {
                 let ask = async |service: Service| service.list(context(), listing.clone()).await;
                 let page = call(operator, CallKind::Query, ask).await?;
                 let Listed::Permits { op, permits, more, position: position @ Some(_) } = page else {
-                    return Err(another_answer());
+                    return Err(unexpected_answer());
                 };
                 self.on_page(op, permits, more, position);
             }
             Question::Fetch(fetch) => {
-                let ask =
-                    async |service: Service| service.fetch_permit_changes(context(), in_turn(operator, &fetch)).await;
+                let ask = async |service: Service| {
+                    service.fetch_permit_changes(context(), shorten_wait_if_contended(operator, &fetch)).await
+                };
                 match call(operator, CallKind::Fetch, ask).await? {
                     PermitChanges::Next { events, position } => self.on_changes(events, position),
                     PermitChanges::Lost => self.read_again(),

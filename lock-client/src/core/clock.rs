@@ -21,7 +21,7 @@ impl Clocks {
     }
 
     /// How far wall-clock time has jumped forward since it had this lead, in ns, or 0 if it jumped back.
-    pub(crate) fn step_ns(&self, lead_ns: i64) -> u64 {
+    pub(crate) fn forward_jump_ns(&self, lead_ns: i64) -> u64 {
         u64::try_from(self.lead_ns().saturating_sub(lead_ns)).unwrap_or(0)
     }
 }

@@ -35,7 +35,7 @@ mod tests {
     }
 
     #[test]
-    fn c4_a_client_moves_if_most_configured_endpoints_give_one_new_id() {
+    fn c4_a_client_switches_clusters_if_most_configured_endpoints_report_the_same_new_id() {
         assert_eq!(replacement_of_1(&[2], &[]), Some(2));
         assert_eq!(replacement_of_1(&[3, 2, 2], &[0]), Some(2));
         for configured in [&[2, 0][..], &[2, 3, 0], &[0, 0, 0], &[2, 2, 3, 3]] {
@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn c4_a_client_stays_while_any_known_address_gives_the_old_id() {
+    fn c4_a_client_stays_while_any_known_address_reports_the_old_id() {
         assert_eq!([replacement_of_1(&[2, 2, 1], &[]), replacement_of_1(&[2, 2, 2], &[0, 1])], [None; 2]);
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use lock_protocol::{KeepAlive, SESSIONS_IN_CALL_MAX, SessionId};
 
 use crate::core::clock::after;
-use crate::core::lateness::Lateness;
+use crate::core::lateness::ResponseTimes;
 use crate::core::outbox::BatchId;
 use crate::core::pace::Pace;
 use crate::core::session::{SILENCE_MAX, nanoseconds};
@@ -23,13 +23,13 @@ use crate::core::session::{SILENCE_MAX, nanoseconds};
 const CALLS_MAX: usize = 32;
 /// Once this many such calls are in flight, users leave their requests to the clerk, which sends them in batches. A
 /// single user that takes one lock after another stays below this, because only its last release is unanswered.
-const CALLS_BUSY: usize = 2;
+const BUSY_CALLS_THRESHOLD: usize = 2;
 /// Maximum number of keep-alive messages in flight. Further keep-alives wait for the next answer, which comes with the
 /// server's next tick, and then share one message.
 const RENEWALS_MAX: usize = 16;
 /// Sessions on one connection do their periodic work early by up to one part in this many of its interval, so that they
 /// do it together.
-const EARLY_PART: u64 = 4;
+const EARLY_WORK_DIVISOR: u64 = 4;
 
 /// Identifies a call that needs room, among its session's calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -118,15 +118,15 @@ pub(crate) struct Connection {
     pub(crate) opened_ns: u64,
     pub(crate) origin: Origin,
     pub(crate) is_shared: bool,
-    lateness: Lateness,
+    lateness: ResponseTimes,
 }
 
 impl Connection {
     /// Creates the state for a connection that became the current one at boot time `now_ns`.
     pub(crate) fn new(now_ns: u64, sessions: BTreeSet<SessionId>, origin: Origin, pace: &Pace) -> Self {
-        let mut lateness = Lateness::default();
+        let mut lateness = ResponseTimes::default();
         if origin == Origin::Reconnect {
-            lateness.quiet_until_ns = after(now_ns, pace.quiet_time());
+            lateness.quiet_until_ns = after(now_ns, pace.reconnect_storm_duration());
         }
         Connection {
             is_shared: sessions.len() > 1,
@@ -217,7 +217,7 @@ impl Connection {
 
     /// Whether a user may send its request itself.
     pub(crate) fn is_free(&self) -> bool {
-        self.calls.len() < CALLS_BUSY && self.has_spare_room()
+        self.calls.len() < BUSY_CALLS_THRESHOLD && self.has_spare_room()
     }
 
     pub(crate) fn on_sent(&mut self, session: SessionId, call: CallKey, now_ns: u64) {
@@ -234,12 +234,12 @@ impl Connection {
     }
 
     /// Queues a session that has calls to send until its turn comes.
-    pub(crate) fn block(&mut self, session: SessionId, priority: Priority) {
+    pub(crate) fn enqueue_blocked(&mut self, session: SessionId, priority: Priority) {
         self.blocked[priority as usize].push_back(session);
     }
 
     /// The session whose turn it is, and the queue it was waiting in.
-    pub(crate) fn unblock(&mut self) -> Option<(SessionId, Priority)> {
+    pub(crate) fn dequeue_blocked(&mut self) -> Option<(SessionId, Priority)> {
         if !self.has_room() {
             return None;
         }
@@ -283,7 +283,7 @@ impl Connection {
             return due_ns;
         }
         // All sessions round down to the same grid, which starts when the connection was opened.
-        let early_ns = due_ns.saturating_sub(self.opened_ns).checked_rem(interval_ns / EARLY_PART);
+        let early_ns = due_ns.saturating_sub(self.opened_ns).checked_rem(interval_ns / EARLY_WORK_DIVISOR);
         due_ns - early_ns.unwrap_or(0)
     }
 
@@ -321,7 +321,7 @@ impl Connection {
     }
 
     /// Whether to ask the server for the member list now.
-    pub(crate) fn asks_members(&mut self, now_ns: u64, pace: &Pace) -> bool {
+    pub(crate) fn should_request_members(&mut self, now_ns: u64, pace: &Pace) -> bool {
         let is_due = self.next_members_ns().is_some_and(|next_ns| now_ns >= next_ns);
         if is_due {
             self.members_ns = Some((now_ns, after(now_ns, pace.status_slack())));
@@ -343,7 +343,7 @@ impl Connection {
     }
 
     pub(crate) fn health(&self, now_ns: u64, pace: &Pace) -> Health {
-        if self.silent_ns().is_some_and(|silent_ns| now_ns >= silent_ns) {
+        if self.silence_deadline_ns().is_some_and(|silent_ns| now_ns >= silent_ns) {
             Health::Silent
         } else if self.late_ns(pace).is_some_and(|late_ns| now_ns >= late_ns) {
             Health::Late
@@ -353,7 +353,7 @@ impl Connection {
     }
 
     /// The boot time at which the connection becomes silent if nothing arrives, in ns.
-    pub(crate) fn silent_ns(&self) -> Option<u64> {
+    pub(crate) fn silence_deadline_ns(&self) -> Option<u64> {
         let (status_ns, _) = self.members_ns?;
         let timeout_ns = nanoseconds(self.silence_timeout);
         // If this process was paused, the status call still gets its full time.

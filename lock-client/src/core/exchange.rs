@@ -32,7 +32,7 @@ const CLOSE_PAUSE: Duration = Duration::from_millis(50);
 /// If the answer to a keep-alive contains a new revoke, a notice must follow within this time.
 const NOTICE_GRACE: Duration = Duration::from_millis(200);
 /// Minimum interval between two sweeps of a cache that is too large.
-const SWEEP_FULL: Duration = Duration::from_millis(500);
+const FULL_SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Why the client leaves a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -178,7 +178,7 @@ impl Exchange {
         let priority = if is_urgent { Priority::Urgent } else { Priority::Normal };
         if !self.is_blocked[priority as usize] {
             self.is_blocked[priority as usize] = true;
-            connection.block(self.session, priority);
+            connection.enqueue_blocked(self.session, priority);
         }
     }
 
@@ -189,7 +189,7 @@ impl Exchange {
         if let Some(report) = locks.recoveries().report(now_ns, session) {
             return Some((CallKey::Report(report.dead), ClerkEffect::Report(report)));
         }
-        if now_ns >= self.hold_until_ns && self.wait_check.asks() {
+        if now_ns >= self.hold_until_ns && self.wait_check.should_request_list() {
             return Some((CallKey::Waits, ClerkEffect::ListWaits(session)));
         }
         let mut outbox = locks.outbox();
@@ -349,7 +349,7 @@ impl Exchange {
 
     fn next_sweep_ns(&self, locks: &impl SharedSession) -> u64 {
         if locks.table().is_full() {
-            self.sweep_ns.min(self.swept_ns.saturating_add(nanoseconds(SWEEP_FULL)))
+            self.sweep_ns.min(self.swept_ns.saturating_add(nanoseconds(FULL_SWEEP_INTERVAL)))
         } else {
             self.sweep_ns
         }

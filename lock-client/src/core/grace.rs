@@ -95,7 +95,7 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     #[test]
-    fn c14_a_grace_begins_anew_for_each_outage_and_ignores_outages_before_its_use() {
+    fn c14_a_grace_period_restarts_for_each_outage_and_ignores_outages_before_the_acquisition() {
         let mut outages = Outages::default();
         for (term, length_ms) in [(0, 2), (1, 9), (2, 4), (3, 4)] {
             outages.on_suspended(term, term * 100 * MS);

@@ -1,7 +1,7 @@
 //! Decides whether a client reuses its locks often enough to cache them (C1).
 //!
 //! Only acquisitions that needed a new grant count. Such an acquisition is a *repeat* if the client recently released
-//! the same lock. The client becomes hot after [`REPEATS`] repeats within a second. On a slow cluster they may take
+//! the same lock. The client becomes hot after [`HOT_REPEATS_MIN`] repeats within a second. On a slow cluster they may take
 //! longer, provided that their users spent half of that time waiting.
 //!
 //! Repeats are counted across all locks, because a loop over many locks uses each of them only rarely until they are
@@ -12,7 +12,7 @@
 use hashbrown::HashTable;
 
 /// The number of repeats that makes the client hot.
-const REPEATS: u32 = 100;
+const HOT_REPEATS_MIN: u32 = 100;
 /// The window in which the repeats must occur, in ns. A name stays recent for one to two such periods.
 const PERIOD_NS: u64 = 1_000_000_000;
 /// Maximum number of names stored per period. A loop over more locks than this could not keep them hot.
@@ -25,14 +25,14 @@ pub(crate) struct Heat {
     recent: [HashTable<u64>; 2],
     /// This period's number, counted from boot.
     period: u64,
-    series: Series,
+    series: RepeatStreak,
     /// The boot time until which the client is hot, in ns.
     hot_until_ns: u64,
 }
 
-/// The repeats that count towards [`REPEATS`].
+/// The repeats that count towards [`HOT_REPEATS_MIN`].
 #[derive(Debug, Default)]
-struct Series {
+struct RepeatStreak {
     /// The boot time of the first repeat, in ns.
     began_ns: u64,
     repeats: u32,
@@ -72,12 +72,12 @@ impl Heat {
         series.waited_ns = series.waited_ns.saturating_add(waited_ns);
         let length_ns = now_ns.saturating_sub(series.began_ns);
         if series.repeats == 0 || length_ns > PERIOD_NS.max(series.waited_ns.saturating_mul(2)) {
-            *series = Series { began_ns: now_ns, repeats: 1, waited_ns: 0 };
-        } else if series.repeats + 1 < REPEATS {
+            *series = RepeatStreak { began_ns: now_ns, repeats: 1, waited_ns: 0 };
+        } else if series.repeats + 1 < HOT_REPEATS_MIN {
             series.repeats += 1;
         } else {
             self.hot_until_ns = now_ns.saturating_add(length_ns.max(PERIOD_NS));
-            *series = Series::default();
+            *series = RepeatStreak::default();
         }
     }
 }
@@ -89,7 +89,7 @@ mod tests {
     const MS: u64 = 1_000_000;
 
     #[test]
-    fn c1_the_decisions_are_those_of_the_shared_traces() {
+    fn c1_hot_lock_decisions_match_the_shared_traces() {
         let mut heat = Heat::default();
         let mut trace = "";
         let lines = include_str!("../../../spec/hot-locks.txt").lines();

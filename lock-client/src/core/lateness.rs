@@ -19,7 +19,7 @@ const SAMPLE_MAX_NS: u64 = 1_000_000_000;
 
 /// How long answers on one connection typically take.
 #[derive(Debug, Default)]
-pub(crate) struct Lateness {
+pub(crate) struct ResponseTimes {
     /// The server's typical response time for a submission, in ns.
     answer_time_ns: u64,
     /// The same for a status call, which needs no commit.
@@ -28,15 +28,15 @@ pub(crate) struct Lateness {
     pub(crate) quiet_until_ns: u64,
 }
 
-impl Lateness {
+impl ResponseTimes {
     /// Records how long the server took to answer a submission.
     pub(crate) fn on_answered(&mut self, time_ns: u64) {
-        self.answer_time_ns = averaged(self.answer_time_ns, time_ns);
+        self.answer_time_ns = moving_average(self.answer_time_ns, time_ns);
     }
 
     /// Records how long the server took to answer a status call.
     pub(crate) fn on_status(&mut self, time_ns: u64) {
-        self.status_time_ns = averaged(self.status_time_ns, time_ns);
+        self.status_time_ns = moving_average(self.status_time_ns, time_ns);
     }
 
     pub(crate) fn suspicion_timeout(&self) -> Duration {
@@ -50,6 +50,6 @@ impl Lateness {
     }
 }
 
-fn averaged(average_ns: u64, time_ns: u64) -> u64 {
+fn moving_average(average_ns: u64, time_ns: u64) -> u64 {
     (average_ns * (AVERAGED_ANSWERS - 1) + time_ns.min(SAMPLE_MAX_NS)) / AVERAGED_ANSWERS
 }

@@ -62,7 +62,7 @@ impl Opening {
     /// Returns the message to send now. `fresh_nonce` is random, and replaces a nonce that is too
     /// old.
     pub fn transmit(&mut self, now: Clocks, fresh_nonce: u128) -> Open {
-        if self.is_spent || self.has_aged(now) {
+        if self.is_spent || self.is_too_old(now) {
             self.open.nonce = fresh_nonce;
             self.first_sent = None;
         }
@@ -102,7 +102,7 @@ impl Opening {
     }
 
     /// Whether the first transmission is so old that too little of the lease would be left.
-    fn has_aged(&self, now: Clocks) -> bool {
+    fn is_too_old(&self, now: Clocks) -> bool {
         let age_ns = self.first_sent.map_or(0, |first| now.boot_ns.saturating_sub(first.boot_ns));
         let most_ms = if self.is_busy { self.open.lease_ms / 4 } else { self.open.lease_ms };
         age_ns / 1_000_000 > most_ms
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn l3_a_server_that_was_busy_for_long_opens_a_session_with_a_full_lease() {
+    fn l3_an_open_delayed_by_a_busy_server_still_gets_a_full_lease() {
         let busy = || Err(Refusal::Busy("restored".to_owned()));
         let mut opening = opening();
         let first = opening.transmit(at(100), 2);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn l3_an_answer_after_the_end_of_the_lease_leads_to_a_new_session() {
+    fn l3_an_answer_after_lease_expiry_leads_to_a_new_session() {
         let mut opening = opening();
         opening.transmit(at(100), 2);
         let opened = Opened { session: SessionId(7), lease_ms: 1000 };

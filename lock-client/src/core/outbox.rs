@@ -13,7 +13,7 @@
 //! grants that the client is not using. The outbox therefore holds only a few requests per lock.
 //!
 //! **A request that frees something does not wait behind acquires.** Requests are sent in numerical order, because the
-//! server accepts only numbers near the floor. Acquires in a backlog therefore take only multiples of [`SPACING`], and
+//! server accepts only numbers near the floor. Acquires in a backlog therefore take only multiples of [`NUMBER_SPACING`], and
 //! a later release takes the first gap that is still ahead. Under any load, acquires keep their share of the numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,11 +29,11 @@ use crate::core::tickets::{GrantKey, Tickets, Transfer};
 /// lets batches grow under load.
 pub(crate) const SUBMISSIONS_IN_FLIGHT: usize = 4;
 /// The number of unsent requests at which acquires start to leave gaps.
-const BACKLOG: usize = 32;
+const BACKLOG_THRESHOLD: usize = 32;
 /// The distance between the numbers of such acquires. The window still holds four full batches of them.
-const SPACING: u64 = 4;
+const NUMBER_SPACING: u64 = 4;
 /// Maximum number of resent acquires in a batch.
-const REPEATS_MAX: usize = 48;
+const RESENDS_MAX: usize = 48;
 
 /// Identifies a batch, to match it with its answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,7 +54,7 @@ pub struct Batch {
 #[derive(Debug)]
 pub struct Outbox {
     next_number: u64,
-    /// No request from this number on has been sent, and only multiples of [`SPACING`] are taken.
+    /// No request from this number on has been sent, and only multiples of [`NUMBER_SPACING`] are taken.
     gaps_from: u64,
     next_batch: u64,
     /// Keyed by number. The lowest is the floor.
@@ -111,17 +111,17 @@ impl Outbox {
     }
 
     /// Chooses the number for a new request. Without a backlog, it is simply the next one. With a backlog, a request
-    /// that frees something takes the first gap, and any other request takes the next multiple of [`SPACING`].
+    /// that frees something takes the first gap, and any other request takes the next multiple of [`NUMBER_SPACING`].
     fn choose_number(&mut self, command: &Command) -> u64 {
         // A set's cancel can follow an acquire that is still in the backlog.
         let follows = matches!(command, Command::Cancel { acquire, .. } if acquire.0 >= self.gaps_from);
-        let number = if self.unsent.len() < BACKLOG {
+        let number = if self.unsent.len() < BACKLOG_THRESHOLD {
             self.next_number
         } else if frees(command) && !follows {
             let first = self.gaps_from.max(self.floor().0);
-            first + u64::from(first.is_multiple_of(SPACING))
+            first + u64::from(first.is_multiple_of(NUMBER_SPACING))
         } else {
-            return self.next_number.next_multiple_of(SPACING);
+            return self.next_number.next_multiple_of(NUMBER_SPACING);
         };
         self.gaps_from = number + 1;
         number
@@ -176,14 +176,14 @@ impl Outbox {
 
     /// Whether the next batch probably frees something.
     pub(crate) fn is_urgent(&self) -> bool {
-        self.unsent.iter().take(2 * BACKLOG).filter_map(|number| self.unanswered.get(number)).any(frees)
+        self.unsent.iter().take(2 * BACKLOG_THRESHOLD).filter_map(|number| self.unanswered.get(number)).any(frees)
     }
 
     /// Takes the next batch: resent queued acquires first, then unsent requests. It leaves out requests that must wait
     /// for an unanswered batch, and requests beyond the window. Returns `None` if nothing is left.
     pub fn take(&mut self) -> Option<Batch> {
         let floor = self.floor();
-        let mut requests: Vec<_> = std::iter::from_fn(|| self.queued.next_due()).take(REPEATS_MAX).collect();
+        let mut requests: Vec<_> = std::iter::from_fn(|| self.queued.next_due()).take(RESENDS_MAX).collect();
         let repeats = requests.len();
         self.append_sendable(floor, &mut requests);
         if requests.is_empty() {
@@ -252,7 +252,7 @@ impl Outbox {
         for number in self.batches.remove(&id).unwrap_or_default() {
             self.written.remove(&number);
             if let Some(command) = self.unanswered.remove(&number) {
-                end_flight(&mut self.names_in_flight, &command);
+                remove_from_in_flight(&mut self.names_in_flight, &command);
             }
         }
     }
@@ -292,7 +292,7 @@ impl Outbox {
     pub fn on_unanswered(&mut self, id: BatchId) {
         for number in self.batches.remove(&id).unwrap_or_default() {
             if let Some(command) = self.unanswered.get(&number) {
-                end_flight(&mut self.names_in_flight, command);
+                remove_from_in_flight(&mut self.names_in_flight, command);
                 self.unsent.insert(number);
                 self.doubtful.insert(number);
             }
@@ -308,7 +308,7 @@ impl Outbox {
     }
 }
 
-fn end_flight(names_in_flight: &mut BTreeMap<LockName, u32>, command: &Command) {
+fn remove_from_in_flight(names_in_flight: &mut BTreeMap<LockName, u32>, command: &Command) {
     for name in command.names() {
         match names_in_flight.get_mut(name) {
             Some(count @ 2..) => *count -= 1,
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_whose_answer_was_lost_is_sent_again_under_the_same_numbers() {
+    fn a_batch_whose_answer_was_lost_is_resent_with_the_same_numbers() {
         let mut outbox = Outbox::new();
         outbox.send(acquire("a"));
         outbox.send(acquire("b"));
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_needs_a_sender_only_below_the_limit_of_submissions() {
+    fn a_request_needs_a_sender_only_below_the_submission_limit() {
         let mut outbox = Outbox::new();
         for i in 0..SUBMISSIONS_IN_FLIGHT {
             outbox.send(acquire(&format!("lock-{i}")));
@@ -423,7 +423,7 @@ mod tests {
         let greatest = taken.iter().flat_map(numbers).max().expect("some were taken");
         assert_eq!(greatest, REQUEST_WINDOW);
         outbox.on_answered(taken[0].id);
-        assert_eq!(numbers(&outbox.take().expect("there is something to send"))[0], REQUEST_WINDOW + SPACING);
+        assert_eq!(numbers(&outbox.take().expect("there is something to send"))[0], REQUEST_WINDOW + NUMBER_SPACING);
     }
 
     fn cancel(name: &str, acquire: RequestNumber) -> Command {
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_that_frees_is_in_the_next_batch_despite_20_000_new_and_20_000_repeated_acquires() {
+    fn a_freeing_request_is_in_the_next_batch_despite_20_000_new_and_20_000_resent_acquires() {
         let mut outbox = Outbox::new();
         let mut sent = BTreeSet::new();
         for i in 0..20_000 {
@@ -453,12 +453,12 @@ mod tests {
     #[test]
     fn a_cancel_does_not_overtake_its_acquire() {
         let mut outbox = Outbox::new();
-        let acquires = [(); 2 * BACKLOG].map(|()| outbox.send(acquire("a")));
+        let acquires = [(); 2 * BACKLOG_THRESHOLD].map(|()| outbox.send(acquire("a")));
         assert!(acquires.into_iter().rev().all(|number| outbox.send(cancel("a", number)) > number));
     }
 
     #[test]
-    fn a_cancel_beyond_the_window_of_a_full_cluster_holds_the_floor_and_is_sent_again() {
+    fn a_cancel_beyond_the_window_of_a_full_cluster_holds_back_the_floor_and_is_resent() {
         let mut outbox = Outbox::new();
         outbox.send(acquire("a"));
         let number = outbox.send(cancel("b", RequestNumber(0)));
@@ -486,7 +486,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_acquire_has_its_old_number_and_does_not_hold_the_floor() {
+    fn a_resent_acquire_keeps_its_number_and_does_not_hold_back_the_floor() {
         let mut outbox = Outbox::new();
         outbox.send(acquire("a"));
         let first = outbox.take().expect("there is something to send");

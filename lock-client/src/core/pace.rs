@@ -12,7 +12,7 @@ use crate::core::connection::Origin;
 use crate::core::session::{DEFAULT_LEASE, SILENCE_MAX, Session};
 
 /// The spread is at most the shortest lease divided by this number.
-const SPREAD_PART: u32 = 5;
+const SPREAD_LEASE_DIVISOR: u32 = 5;
 /// The age at which a session opens its spare connections, unless a fifth of its lease is shorter.
 const FIRST_UPKEEP_MAX: Duration = Duration::from_secs(3);
 /// The same after a reconnect, when the members are busy and list a failed primary as in sync for another 10 s.
@@ -26,9 +26,9 @@ const FILL_PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// The number of dials per missing member in the first attempt, if the addresses may lead to any member.
 const BLIND_DIALS_MAX: usize = 8;
 /// While the lease is valid, a search dials a possible load balancer at least this many times per lease.
-const REDIALS_IN_LEASE: u32 = 15;
+const MIN_REDIALS_PER_LEASE: u32 = 15;
 /// How long to wait for a welcome, unless half the lease is shorter. A firewall may have dropped the connection.
-const WELCOME_MAX: Duration = Duration::from_secs(10);
+const WELCOME_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 /// The time allowed for an answer that may arrive late. A quiet cluster needs less than this to replace a silent
 /// primary.
 const LATE_ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -38,7 +38,7 @@ const SEARCH_DELAY_MAX: Duration = Duration::from_millis(100);
 const RETRY_PAUSE_MIN: Duration = Duration::from_millis(25);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The minimum time without an answer before a client that is waiting or caching sends a probe.
-const PROBE_MIN: Duration = Duration::from_millis(250);
+const PROBE_INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// The number of connections for which a primary announces a spread of 1 ms. It must match the server's constant in
 /// `lock-server/src/shell/edge/limits/seats.rs`.
 const CONNECTIONS_PER_MS: u32 = 6;
@@ -71,7 +71,7 @@ impl Pace {
     }
 
     pub(crate) fn spread(&self) -> Duration {
-        self.announced.min(self.lease / SPREAD_PART)
+        self.announced.min(self.lease / SPREAD_LEASE_DIVISOR)
     }
 
     /// This client's share of the spread.
@@ -113,32 +113,32 @@ impl Pace {
     /// The interval between dials to a possible load balancer. It can pick a hung member several times in a row, so
     /// many dials must fit into the rest of the lease, even if the spread is long.
     pub(crate) fn redial_interval(&self) -> Duration {
-        (self.lease / REDIALS_IN_LEASE).min(DIAL_TIMEOUT_MAX)
+        (self.lease / MIN_REDIALS_PER_LEASE).min(DIAL_TIMEOUT_MAX)
     }
 
     /// How long a dial that has connected is kept going while the client tries other members.
     pub(crate) fn welcome_timeout(&self) -> Duration {
-        (self.lease / 2).min(WELCOME_MAX)
+        (self.lease / 2).min(WELCOME_TIMEOUT_MAX)
     }
 
     /// How long after a reconnect the members are busy with all the reconnecting clients.
-    pub(crate) fn quiet_time(&self) -> Duration {
+    pub(crate) fn reconnect_storm_duration(&self) -> Duration {
         LATE_ANSWER_TIMEOUT + 2 * self.spread()
     }
 
     /// The time without an answer before a probe: 1 ms for each of the primary's connections, and at least
-    /// [`PROBE_MIN`]. The primary therefore gets at most about 1,000 probes per second, however many clients it has.
+    /// [`PROBE_INTERVAL_MIN`]. The primary therefore gets at most about 1,000 probes per second, however many clients it has.
     pub(crate) fn probe_interval(&self) -> Duration {
         // The protocol does not carry the number of connections. The primary divides it by this rate to get the spread
         // in ms, so multiplying recovers it. For example, 6,000 connections give a spread of 1 s and a result of 6 s.
         let connections_per_ms = if self.has_tls { TLS_CONNECTIONS_PER_MS } else { CONNECTIONS_PER_MS };
         let one_ms_per_connection = self.announced * connections_per_ms;
-        one_ms_per_connection.max(PROBE_MIN)
+        one_ms_per_connection.max(PROBE_INTERVAL_MIN)
     }
 
     /// How long until the answer to a status call is due.
     pub(crate) fn status_slack(&self) -> Duration {
-        self.probe_interval().saturating_sub(PROBE_MIN)
+        self.probe_interval().saturating_sub(PROBE_INTERVAL_MIN)
     }
 }
 
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
     use crate::core::addresses::Addresses;
     use crate::core::clock::Clocks;
-    use crate::core::lateness::Lateness;
+    use crate::core::lateness::ResponseTimes;
     use crate::core::pool::Pool;
 
     const MS: u64 = 1_000_000;
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn l32_the_pace_is_that_of_the_shared_traces() {
+    fn l32_timings_match_the_shared_traces() {
         let traces: Vec<&str> = include_str!("../../../spec/pacing.txt").split("\ntrace ").skip(1).collect();
         assert!(!traces.is_empty());
         for trace in traces {
@@ -201,7 +201,7 @@ mod tests {
             session.on_connected();
             session.keep_alive(at(0), RequestNumber(0)).stamp
         };
-        let mut lateness = Lateness::default();
+        let mut lateness = ResponseTimes::default();
         for (kind, numbers) in rows {
             let found = match (kind, &numbers[..]) {
                 ("renewed", &[took_ms, announced_ms, _]) => {
@@ -236,13 +236,13 @@ mod tests {
                 }
                 ("late", [_]) => renewal_due(&session, pace.spread()),
                 ("answered" | "status", &[took_ms, _]) => {
-                    let take = if kind == "status" { Lateness::on_status } else { Lateness::on_answered };
+                    let take = if kind == "status" { ResponseTimes::on_status } else { ResponseTimes::on_answered };
                     take(&mut lateness, took_ms * MS);
                     lateness.suspicion_timeout()
                 }
                 ("delay", [_]) => pace.search_delay(),
                 ("pause", &[count, _]) => pace.retry_pause(count as u32),
-                ("quiet", [_]) => pace.quiet_time(),
+                ("quiet", [_]) => pace.reconnect_storm_duration(),
                 ("probe" | "slack", &[has_tls, _]) => {
                     pace.has_tls = has_tls == 1;
                     if kind == "probe" { pace.probe_interval() } else { pace.status_slack() }

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn l26_pages_of_different_ops_become_the_state_at_the_last_one_and_missed_changes_read_it_again() {
+    fn l26_pages_from_different_ops_merge_into_the_latest_state_and_missed_changes_force_a_reread() {
         let at = |next| WatchPosition { watch: 7, next };
         let event = |op, change, permit| PermitEvent { op, change, permit };
         let mut watching = PermitWatching::new(String::new());

@@ -35,7 +35,7 @@ pub(crate) enum PermitState {
 }
 
 #[derive(Debug)]
-struct Wanted<W> {
+struct PermitRecord<W> {
     name: LockName,
     state: PermitState,
     waker: Option<W>,
@@ -49,7 +49,7 @@ pub(crate) type Release = (LockName, RequestNumber);
 /// A session's permits. `W` wakes a waiting user.
 #[derive(Debug)]
 pub(crate) struct Permits<W> {
-    wanted: BTreeMap<RequestNumber, Wanted<W>>,
+    wanted: BTreeMap<RequestNumber, PermitRecord<W>>,
     /// Keyed by acquire number.
     releases: BTreeMap<RequestNumber, Release>,
     releases_by_name: BTreeSet<Release>,
@@ -71,14 +71,14 @@ impl<W> Permits<W> {
         outbox: &mut Outbox,
     ) -> RequestNumber {
         let acquire = outbox.send(Command::AcquirePermit { name: name.clone(), size, wait });
-        let wanted = Wanted { name: name.clone(), state: PermitState::Asked, waker: None, guaranteed_ns: 0 };
+        let wanted = PermitRecord { name: name.clone(), state: PermitState::Asked, waker: None, guaranteed_ns: 0 };
         self.wanted.insert(acquire, wanted);
         acquire
     }
 
     /// Called when the user has dropped the permit or stopped waiting. Returns the release, if one is needed.
     pub(crate) fn end(&mut self, acquire: RequestNumber, outbox: &mut Outbox) -> Option<Release> {
-        let Wanted { name, state, .. } = self.wanted.remove(&acquire)?;
+        let PermitRecord { name, state, .. } = self.wanted.remove(&acquire)?;
         outbox.queued.remove(acquire, &name);
         if state == PermitState::Full || outbox.withdraw(acquire) {
             return None;
@@ -246,24 +246,24 @@ mod tests {
     }
 
     #[test]
-    fn l11_a_queued_permit_is_repeated_until_it_is_granted_and_a_late_answer_changes_nothing() {
+    fn l11_a_queued_permit_request_is_resent_until_granted_and_a_late_answer_changes_nothing() {
         let mut script = Script::default();
         let acquire = script.acquire(true);
         script.permits.wait(acquire, 'a');
         let (asked, woken) = script.answer(&Outcome::Queued);
         assert_eq!(woken, "");
-        script.outbox.queued.repeat_if(|_| true);
+        script.outbox.queued.resend_if(|_| true);
         let repeated = script.outbox.queued.next_due().expect("it is repeated");
         assert_eq!(repeated.command, asked[0]);
         assert_eq!(script.permits.on_answer(acquire, GRANTED, &mut script.outbox), Some('a'));
         script.permits.on_outcome(repeated, Outcome::Queued, &mut script.outbox);
         assert_eq!(script.permits.state(acquire), Some(&GRANTED));
-        script.outbox.queued.repeat_if(|_| true);
+        script.outbox.queued.resend_if(|_| true);
         assert!(!script.outbox.has_unsent());
     }
 
     #[test]
-    fn l23_a_forced_permit_stays_forced_when_its_grant_arrives_later() {
+    fn l23_a_force_released_permit_stays_released_when_its_grant_arrives_later() {
         let mut script = Script::default();
         let acquire = script.acquire(true);
         script.permits.on_forced(acquire, &mut script.outbox);

@@ -208,7 +208,7 @@ impl Pool {
     }
 
     /// Sends a status call on a connection that has no unanswered call.
-    pub(crate) fn ask_status(&mut self, now_ns: u64, socket: SocketId, purpose: Call) {
+    pub(crate) fn send_status_call(&mut self, now_ns: u64, socket: SocketId, purpose: Call) {
         let Some(spare) = self.spare(socket) else { return };
         debug_assert!(spare.call.is_none(), "a spare connection has one call at a time");
         spare.call = Some((purpose, now_ns));

@@ -43,7 +43,7 @@ impl QueuedAcquires {
     }
 
     /// Resends the acquires with these numbers.
-    pub(crate) fn repeat_if(&mut self, is_stale: impl Fn(RequestNumber) -> bool) {
+    pub(crate) fn resend_if(&mut self, is_stale: impl Fn(RequestNumber) -> bool) {
         self.due.extend(self.all.keys().filter(|(number, _)| is_stale(*number)).cloned());
     }
 
@@ -69,12 +69,12 @@ mod tests {
     }
 
     #[test]
-    fn each_lock_of_a_set_is_repeated_until_its_wait_ends() {
+    fn each_lock_of_a_set_is_resent_until_its_wait_ends() {
         let mut queued = QueuedAcquires::default();
         for name in ["a", "b", "c"] {
             queued.insert(RequestNumber(1), acquire(name));
         }
-        queued.repeat_if(|_| true);
+        queued.resend_if(|_| true);
         queued.remove(RequestNumber(1), acquire("b").name());
         assert_eq!(due(&mut queued), [1, 1]);
     }

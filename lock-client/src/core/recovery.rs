@@ -19,10 +19,10 @@ const JOBS_MAX: usize = RECOVERIES_MAX;
 /// Maximum number of finished recoveries to remember.
 const ENDED_MAX: usize = 1024;
 /// The interval between progress reports, in ns.
-const PROGRESS_NS: u64 = 10_000_000_000;
+const PROGRESS_INTERVAL_NS: u64 = 10_000_000_000;
 /// How long to pause before reporting a hook's outcome again to a busy server, in ns.
-const AGAIN_NS: u64 = 100_000_000;
-const _: () = assert!(2 * PROGRESS_NS < RECOVERY_TIMEOUT.as_nanos() as u64);
+const RETRY_PAUSE_NS: u64 = 100_000_000;
+const _: () = assert!(2 * PROGRESS_INTERVAL_NS < RECOVERY_TIMEOUT.as_nanos() as u64);
 
 /// What the shell has to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -55,7 +55,7 @@ impl Job {
         if self.ended.is_some() { Some(self.due_ns) } else { Some(self.due_ns.min(self.limit_ns)) }
     }
 
-    fn ends(&mut self, step: RecoveryStep) {
+    fn finish(&mut self, step: RecoveryStep) {
         self.ended = Some(step);
         self.due_ns = 0;
     }
@@ -92,7 +92,7 @@ impl Recoveries {
         }
         self.stop(session);
         if self.jobs.len() < JOBS_MAX {
-            let due_ns = now_ns.saturating_add(PROGRESS_NS);
+            let due_ns = now_ns.saturating_add(PROGRESS_INTERVAL_NS);
             let limit_ns = now_ns.saturating_add(self.limit_ns);
             self.jobs.insert(session, Job { token, ended: None, is_asking: false, due_ns, limit_ns });
             self.effects.push(RecoveryEffect::Start(dead));
@@ -103,7 +103,7 @@ impl Recoveries {
     pub(crate) fn on_hook_ended(&mut self, dead: SessionId, token: RecoveryToken, is_recovered: bool) {
         let job = self.jobs.get_mut(&dead).filter(|job| job.token == token && job.ended.is_none());
         if let Some(job) = job {
-            job.ends(if is_recovered { RecoveryStep::Recovered } else { RecoveryStep::Declined });
+            job.finish(if is_recovered { RecoveryStep::Recovered } else { RecoveryStep::Declined });
         }
     }
 
@@ -112,7 +112,7 @@ impl Recoveries {
         // A hung hook must not keep the dead session's locks, so the client stops it and declines the recovery.
         for (&dead, job) in &mut self.jobs {
             if job.ended.is_none() && now_ns >= job.limit_ns {
-                job.ends(RecoveryStep::Declined);
+                job.finish(RecoveryStep::Declined);
                 self.effects.push(RecoveryEffect::Stop(dead, job.token));
             }
         }
@@ -120,7 +120,7 @@ impl Recoveries {
         // Each recovery has at most one unanswered report. A running hook reports progress.
         let (&dead, job) = self.jobs.iter_mut().find(|(_, job)| !job.is_asking && now_ns >= job.due_ns)?;
         job.is_asking = true;
-        job.due_ns = now_ns.saturating_add(if job.ended.is_some() { AGAIN_NS } else { PROGRESS_NS });
+        job.due_ns = now_ns.saturating_add(if job.ended.is_some() { RETRY_PAUSE_NS } else { PROGRESS_INTERVAL_NS });
         let step = job.ended.unwrap_or(RecoveryStep::Progress);
         Some(RecoveryReport { session, dead, token: job.token, step })
     }
@@ -145,7 +145,7 @@ impl Recoveries {
     }
 
     /// Stops all hooks, because the session is over.
-    pub(crate) fn on_over(&mut self) {
+    pub(crate) fn on_session_ended(&mut self) {
         while let Some(&dead) = self.jobs.keys().next() {
             self.stop(dead);
         }
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hook_stops_when_its_right_ends_and_starts_again_with_a_newer_right() {
+    fn a_hook_stops_when_its_assignment_ends_and_restarts_with_a_newer_one() {
         let mut recoveries = recoveries();
         let progress = recoveries.report(10 * SECOND, OWN).expect("it is due");
         recoveries.on_answer(&progress, Some(RecoveryAnswer::NotAssigned));
@@ -240,12 +240,12 @@ mod tests {
         assert_eq!(recoveries.take_effects(), effects);
         recoveries.on_hook_ended(DEAD, RecoveryToken(30), true);
         assert_eq!(recoveries.report(12 * SECOND, OWN), None, "this hook has an older token");
-        recoveries.on_over();
+        recoveries.on_session_ended();
         assert_eq!(recoveries.take_effects(), [Stop(DEAD, RecoveryToken(40))]);
     }
 
     #[test]
-    fn the_end_of_a_hook_is_reported_again_at_once_on_a_new_connection_and_after_a_pause_to_a_busy_server() {
+    fn a_hooks_outcome_is_resent_at_once_on_a_new_connection_and_after_a_pause_to_a_busy_server() {
         let mut recoveries = recoveries();
         recoveries.on_hook_ended(DEAD, RecoveryToken(20), false);
         let declined = report(20, RecoveryStep::Declined);
@@ -253,7 +253,7 @@ mod tests {
         recoveries.on_connected();
         assert_eq!(recoveries.report(2, OWN), Some(declined));
         recoveries.on_answer(&declined, None);
-        let again_ns = 2 + AGAIN_NS;
+        let again_ns = 2 + RETRY_PAUSE_NS;
         assert_eq!((recoveries.report(3, OWN), recoveries.next_ns()), (None, Some(again_ns)), "the server was busy");
         assert_eq!(recoveries.report(again_ns, OWN), Some(declined));
         recoveries.on_answer(&declined, Some(RecoveryAnswer::NotAssigned));

@@ -120,7 +120,7 @@ impl Session {
 
     /// The boot time at which the lease runs out, allowing for wall-clock jumps so far, in ns.
     pub(crate) fn end_ns(&self, now: Clocks) -> u64 {
-        self.deadline_ns.saturating_sub(now.step_ns(self.lead_ns))
+        self.deadline_ns.saturating_sub(now.forward_jump_ns(self.lead_ns))
     }
 
     /// A keep-alive to send now.
@@ -162,7 +162,7 @@ impl Session {
         }
 
         // An answer can be so late that the renewed lease has expired too, in which case the session stays suspended.
-        if !self.live && self.holds(now) {
+        if !self.live && self.is_lease_valid(now) {
             self.live = true;
             change.resumed = true;
         }
@@ -187,8 +187,8 @@ impl Session {
 
     /// Suspends the session if its lease has run out. After a jump in wall-clock time, a keep-alive is due immediately.
     pub fn on_time(&mut self, now: Clocks) -> LeaseChange {
-        self.last_sent.take_if(|sent| now.step_ns(sent.lead_ns()) > self.margin_ns / 2);
-        let suspended = self.live && !self.holds(now);
+        self.last_sent.take_if(|sent| now.forward_jump_ns(sent.lead_ns()) > self.margin_ns / 2);
+        let suspended = self.live && !self.is_lease_valid(now);
         if suspended {
             self.live = false;
         }
@@ -238,7 +238,7 @@ impl Session {
         self.timeout(least).min(least.max(self.lease() / 3))
     }
 
-    fn holds(&self, now: Clocks) -> bool {
+    fn is_lease_valid(&self, now: Clocks) -> bool {
         now.boot_ns < self.end_ns(now)
     }
 }
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn l2_a_lease_counts_from_the_sending_of_the_stamp_that_was_answered() {
+    fn l2_a_lease_is_measured_from_when_the_answered_stamp_was_sent() {
         let mut session = session();
         assert_eq!(session.deadline_ns(), 109 * SECOND);
         let lost = session.keep_alive(at(101), RequestNumber(1));
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn l9_a_step_of_real_time_counts_as_elapsed_time_and_makes_a_keep_alive_due() {
+    fn l9_a_wall_clock_jump_counts_as_elapsed_time_and_makes_a_keep_alive_due() {
         let mut session = session();
         let sent = session.keep_alive(at(101), RequestNumber(1));
         session.on_renewed(sent.stamp, at(101));
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn real_time_that_ran_ahead_ends_the_lease_until_a_fresh_answer() {
+    fn a_wall_clock_that_ran_ahead_expires_the_lease_until_a_fresh_answer() {
         let mut session = session();
         let mut stopped = at(103);
         stopped.real_ns += 30 * SECOND;
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn keep_alives_are_sent_every_fifth_of_the_lease_also_while_one_is_unanswered() {
+    fn keep_alives_are_sent_every_fifth_of_the_lease_even_while_one_is_unanswered() {
         let mut session = session();
         assert_eq!(
             session.next_keep_alive_ns(session.renewal_interval_ns(false)),
@@ -350,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_the_protocol_does_not_allow_is_refused() {
+    fn a_lease_that_the_protocol_does_not_allow_is_rejected() {
         for lease_ms in [0, 1, u64::MAX] {
             assert!(Session::opened(Opened { session: SessionId(1), lease_ms }, at(1)).is_none());
         }

@@ -42,7 +42,7 @@ impl Stage {
     /// The final stage of a session that is in stage `self` and ends as `stage`. If the server does not know the
     /// session while the client is leaving, it has ended the session as requested, so the session is closed rather than
     /// lost.
-    pub(crate) fn ended_as(self, stage: Stage) -> Stage {
+    pub(crate) fn final_stage(self, stage: Stage) -> Stage {
         if self == Stage::Leaving && stage == Stage::Lost { Stage::Closed } else { stage }
     }
 
@@ -90,7 +90,7 @@ pub(crate) fn on_renewed(locks: &impl SharedSession, now: Clocks, renewed: Renew
     // Only a complete list shows that a revoke no longer applies.
     let asked_ns = if renewed.more { 0 } else { sent_ns.unwrap_or(0) };
     for name in locks.table().take_revoked() {
-        locks.table().step(&name, false, |lock, step| lock.end_revoke_before(asked_ns, step));
+        locks.table().step(&name, false, |lock, step| lock.clear_revoke_older_than(asked_ns, step));
     }
     is_news
 }

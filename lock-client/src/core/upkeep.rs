@@ -19,7 +19,7 @@ use crate::core::pace::{UPKEEP_INTERVAL, blind_dials, fill_pause};
 use crate::core::pool::{Call, Pool, PoolEffect, PoolEvent, SocketId};
 
 /// Minimum interval between checks for a shortage of file descriptors.
-const OFFER_INTERVAL: Duration = Duration::from_secs(1);
+const FD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The upkeep's state. All times in this file are boot times, in ns.
 #[derive(Debug, Default)]
@@ -65,7 +65,7 @@ impl Upkeep {
             pool.close_spares(|_| true);
             pool.cancel_dials(|_| true);
         } else if now_ns >= self.offer_ns {
-            self.offer_ns = after(now_ns, OFFER_INTERVAL);
+            self.offer_ns = after(now_ns, FD_CHECK_INTERVAL);
             pool.effects.extend(pool.spares.iter().map(|spare| PoolEffect::OfferDescriptor(spare.socket)));
         }
 
@@ -101,25 +101,25 @@ impl Upkeep {
 
     fn make_plan(&mut self, pool: &Pool, current: &Peer) {
         let addresses = &pool.addresses;
-        self.plan.extend(missing(pool, current).filter_map(|id| addresses.of(id)).cloned());
+        self.plan.extend(members_without_spare(pool, current).filter_map(|id| addresses.of(id)).cloned());
         // This client does not use the members' own addresses, so any of its addresses may lead to a missing member.
         // Other members decline such a dial before the handshake.
         if !addresses.is_direct(current) && may_keep_spares(pool, current) {
-            let count = blind_dials(self.failures) * missing(pool, current).count();
+            let count = blind_dials(self.failures) * members_without_spare(pool, current).count();
             self.plan.extend(addresses.configured.iter().cycle().skip(self.failures as usize).take(count).cloned());
         }
     }
 
     /// Dials one address at a time, until no member is missing.
     fn follow_plan(&mut self, pool: &mut Pool, now_ns: u64, current: &Peer) {
-        if missing(pool, current).next().is_none() {
+        if members_without_spare(pool, current).next().is_none() {
             self.failures = 0;
             self.not_before_ns = 0;
             self.drop_plan();
         } else if pool.dials.is_empty()
             && let Some(endpoint) = self.plan.pop_front()
         {
-            let wanted = missing(pool, current).collect();
+            let wanted = members_without_spare(pool, current).collect();
             pool.dial(now_ns, endpoint, wanted, pool.dial_timeout(0));
         }
     }
@@ -147,12 +147,12 @@ fn check_spares(pool: &mut Pool, now_ns: u64) {
     pool.close_spares(|spare| spare.call.is_some_and(|(_, sent_ns)| now_ns > after(sent_ns, UPKEEP_INTERVAL / 2)));
     let idle: Vec<SocketId> = pool.spares.iter().filter(|it| it.call.is_none()).map(|it| it.socket).collect();
     for socket in idle {
-        pool.ask_status(now_ns, socket, Call::Check);
+        pool.send_status_call(now_ns, socket, Call::Check);
     }
 }
 
 /// The members that can become the primary but have no connection.
-fn missing(pool: &Pool, current: &Peer) -> impl Iterator<Item = u64> {
+fn members_without_spare(pool: &Pool, current: &Peer) -> impl Iterator<Item = u64> {
     let candidates = pool.addresses.members.iter().filter(|member| member.can_be_primary);
     candidates.filter(|member| member.id != current.member && !has_spare(pool, current, member)).map(|member| member.id)
 }

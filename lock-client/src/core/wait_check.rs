@@ -35,7 +35,7 @@ impl WaitCheck {
     }
 
     /// Whether to ask for the list now.
-    pub(crate) fn asks(&mut self) -> bool {
+    pub(crate) fn should_request_list(&mut self) -> bool {
         let asks = !self.is_asked && std::mem::take(&mut self.is_due);
         self.is_asked |= asks;
         asks
@@ -43,7 +43,7 @@ impl WaitCheck {
 
     /// Resends the acquires that are missing from the list.
     pub(crate) fn on_listed(&mut self, waits: &SessionWaits, queued: &mut QueuedAcquires) {
-        queued.repeat_if(|number| waits.lacks(number));
+        queued.resend_if(|number| waits.lacks(number));
         self.is_asked = false;
         self.checked = (!queued.has_due()).then_some(waits.version);
     }

@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn l26_a_state_in_several_pages_is_that_of_one_op() {
+    fn l26_a_state_read_in_several_pages_is_consistent_as_of_one_op() {
         let mut watching = Watching::new("");
         watching.on_page(page(10, &[("a", 3), ("b", 4)], true, true));
         watching.on_page(page(20, &[("c", 5), ("d", 15)], true, false));
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn each_page_tells_the_server_that_the_watch_goes_on() {
+    fn each_page_request_keeps_the_watch_alive_on_the_server() {
         let mut watching = Watching::new("");
         watching.on_page(page(10, &[("a", 3)], true, true));
         let WatchQuestion::Read(read) = watching.question() else { panic!("there are more pages") };

@@ -38,10 +38,10 @@ use crate::shell::sync::unpoisoned;
 /// Creates the state for a newly opened session, and passes the result to the application.
 pub(crate) type Start =
     Box<dyn FnOnce(Result<(Session, &ClerkContext, Arc<Background>), ConnectError>) -> Started + Send>;
-type Started = Option<Served>;
+type Started = Option<ServedSession>;
 
 /// A session to serve.
-pub(crate) struct Served {
+pub(crate) struct ServedSession {
     pub(crate) parts: Arc<SessionParts>,
     pub(crate) observer: Option<Observer>,
     pub(crate) in_use: InUse,
@@ -52,7 +52,7 @@ pub(crate) struct Served {
 pub(crate) type InUse = watch::Sender<()>;
 
 /// A request for a session. The clerk drops it unanswered if its thread exits first.
-pub(crate) struct Join {
+pub(crate) struct JoinRequest {
     pub(crate) search: Search,
     pub(crate) start: Start,
 }
@@ -66,7 +66,7 @@ pub(crate) struct Link {
     /// The thread that runs the clerk. If this is `None`, the clerk gets its own thread.
     thread: Option<ClerkThread>,
     /// The queue needs no limit, because each request has a caller waiting for it.
-    joins: Mutex<Option<mpsc::UnboundedSender<Join>>>,
+    joins: Mutex<Option<mpsc::UnboundedSender<JoinRequest>>>,
 }
 
 /// A thread that runs the clerks for many connections, so that a benchmark can stand in for thousands of client hosts.
@@ -111,7 +111,7 @@ impl Link {
     }
 
     /// Passes the request to the clerk thread. Returns whether it had to start that thread.
-    pub(crate) fn join(self: &Arc<Self>, join: Join) -> Result<bool, ConnectError> {
+    pub(crate) fn join(self: &Arc<Self>, join: JoinRequest) -> Result<bool, ConnectError> {
         let mut joins = unpoisoned(self.joins.lock());
         let join = match &*joins {
             Some(sender) => match sender.send(join) {
@@ -128,14 +128,18 @@ impl Link {
 
     /// Drops the requests that have arrived, and rejects later ones. Without the lock, a request sent at the same
     /// moment could stay in the channel, and its caller would wait forever.
-    fn refuse(&self, mut joins: mpsc::UnboundedReceiver<Join>) {
+    fn reject_joins(&self, mut joins: mpsc::UnboundedReceiver<JoinRequest>) {
         let no_sends = unpoisoned(self.joins.lock());
         joins.close();
         drop(no_sends);
     }
 
     /// Starts a thread for this session, which also serves the requests from `later`.
-    fn start(self: &Arc<Self>, first: Join, later: mpsc::UnboundedReceiver<Join>) -> Result<(), ConnectError> {
+    fn start(
+        self: &Arc<Self>,
+        first: JoinRequest,
+        later: mpsc::UnboundedReceiver<JoinRequest>,
+    ) -> Result<(), ConnectError> {
         let link = Arc::clone(self);
         let work = move |runtime| run(link, runtime, first, later);
         match &self.thread {
@@ -150,15 +154,15 @@ impl Link {
 async fn run(
     link: Arc<Link>,
     runtime: Arc<Background>,
-    Join { search, start }: Join,
-    mut joins: mpsc::UnboundedReceiver<Join>,
+    JoinRequest { search, start }: JoinRequest,
+    mut joins: mpsc::UnboundedReceiver<JoinRequest>,
 ) -> Vec<InUse> {
     mark_clerk();
     // Boxed, so that a connection does not hold on to the search's memory.
     let (opened, found, addresses) = match Box::pin(search.run(&link.cluster)).await {
         Ok(found) => found,
         Err(error) => {
-            link.refuse(joins);
+            link.reject_joins(joins);
             return start(Err(error)).map(|served| served.in_use).into_iter().collect();
         }
     };
@@ -176,7 +180,7 @@ async fn run(
     loop {
         let ended = task.turn(event.take(), &link.cluster);
         if task.served.is_empty() && opens.is_empty() {
-            link.refuse(joins);
+            link.reject_joins(joins);
             // The runtime must run once more to close all sockets, because handles can keep it alive for a long time.
             drop(task);
             tokio::task::yield_now().await;
@@ -225,7 +229,7 @@ struct ClerkTask {
     context: ClerkContext,
     connection: Connection,
     timer: Pin<Box<Sleep>>,
-    served: BTreeMap<SessionId, Served>,
+    served: BTreeMap<SessionId, ServedSession>,
     runtime: Arc<Background>,
 }
 
@@ -307,7 +311,7 @@ fn set_timer(timer: Pin<&mut Sleep>, timer_ns: &mut u64, core: &Clerk<SessionPar
     }
 }
 
-impl Served {
+impl ServedSession {
     /// Reports the session's state to the application's observer, if it has changed.
     fn report(&mut self, connection: &Connection) {
         let Some(observer) = &mut self.observer else { return };

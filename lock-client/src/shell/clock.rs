@@ -62,6 +62,6 @@ impl Clock {
 impl Clocks {
     /// The machine's clocks.
     pub(crate) fn now() -> Self {
-        Clocks { boot_ns: platform::boot_ns(), real_ns: platform::real_ns() }
+        Clocks { boot_ns: platform::boot_ns(), real_ns: platform::wall_clock_ns() }
     }
 }

@@ -59,7 +59,7 @@ impl SessionParts {
         // one by one, and waits for at most one lease.
         self.locks.step_all(CachedLock::uncache);
         let released = async {
-            self.until_no_lock(awaits_release).await;
+            self.until_no_lock_is_busy(awaits_release).await;
             self.permits.until_all_released().await;
         };
         let waited = self.shared.lease_length();
@@ -102,7 +102,7 @@ impl SessionParts {
             Stage::Open | Stage::Closing | Stage::Leaving => {}
         }
         self.end_locks(|locks| session_events::begin_close(locks, false));
-        self.until_no_lock(has_stale_users).await;
+        self.until_no_lock_is_busy(has_stale_users).await;
         self.permits.until_unused().await;
         self.leave_server(Some(SessionEnd::Abandoned)).await
     }
@@ -141,17 +141,17 @@ impl SessionParts {
         session_events::begin_close(self, self.locks.context.has_revoke_hook());
         self.permits.wake_all();
         // This takes at most one lease, because the guards are invalid and get no new guarantee.
-        self.until_no_lock(has_stale_users).await;
+        self.until_no_lock_is_busy(has_stale_users).await;
         self.permits.until_unused().await;
         let lease = self.shared.lease_length();
-        if self.shared.within(lease, self.until_no_lock(CachedLock::is_flushing)).await.is_none() {
+        if self.shared.within(lease, self.until_no_lock_is_busy(CachedLock::is_flushing)).await.is_none() {
             self.check_flushed()?;
         }
         Ok(self.stage())
     }
 
     /// Waits until `is_busy` is false for every lock, or the session has ended.
-    async fn until_no_lock(&self, is_busy: fn(&CachedLock<Reply>) -> bool) {
+    async fn until_no_lock_is_busy(&self, is_busy: fn(&CachedLock<Reply>) -> bool) {
         // An unanswered downgrade can lead to another flush later, so the outer loop checks all locks
         // again.
         while !self.shared.is_over() && self.locks.table.locals().iter().any(|local| local.look(is_busy)) {

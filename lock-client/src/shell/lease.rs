@@ -28,7 +28,7 @@ use crate::shell::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use crate::shell::sync::{Notify, unpoisoned, until};
 
 /// How often a task that is waiting for the lease to change reads the clocks.
-pub(crate) const LOOK: Duration = Duration::from_millis(500);
+pub(crate) const CLOCK_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The deadline of a lease that has ended for good. Like 0, it is earlier than every clock reading.
 const ENDED_NS: u64 = 1;
@@ -150,10 +150,10 @@ impl Lease {
     /// Whether an acquisition that began in lease term `began` is lost as of lease term `term`.
     #[inline]
     pub(crate) fn has_lost(&self, began: u64, grace: Grace, term: u64) -> bool {
-        began < term && (grace.is_none() || self.origin.is_forked() || self.has_ended_grace(began, grace))
+        began < term && (grace.is_none() || self.origin.is_forked() || self.has_grace_expired(began, grace))
     }
 
-    fn has_ended_grace(&self, began: u64, grace: Grace) -> bool {
+    fn has_grace_expired(&self, began: u64, grace: Grace) -> bool {
         let outages = self.outages();
         outages.has_ended() || outages.has_outlasted(began, grace, self.clock.boot_ns())
     }
@@ -205,7 +205,7 @@ impl Lease {
     }
 
     /// Waits until the lease is not in force.
-    pub(crate) async fn over(&self) {
+    pub(crate) async fn until_lapsed(&self) {
         loop {
             let changed = self.changed.notified();
             let left = self.left();
@@ -213,7 +213,7 @@ impl Lease {
                 return;
             }
             // tokio's clock stops while the machine is suspended.
-            drop(tokio::time::timeout(left.min(LOOK), changed).await);
+            drop(tokio::time::timeout(left.min(CLOCK_POLL_INTERVAL), changed).await);
         }
     }
 
@@ -229,7 +229,7 @@ impl Lease {
 
 /// How much longer the lease is in force. A `deadline_ns` of 0 means that it is not in force.
 fn left(deadline_ns: u64, lead_ns: i64, now: Clocks) -> Duration {
-    Duration::from_nanos(deadline_ns.saturating_sub(now.boot_ns).saturating_sub(now.step_ns(lead_ns)))
+    Duration::from_nanos(deadline_ns.saturating_sub(now.boot_ns).saturating_sub(now.forward_jump_ns(lead_ns)))
 }
 
 #[cfg(test)]
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guard_of_an_earlier_term_stays_dead_when_the_lease_is_extended_again() {
+    fn a_guard_from_an_earlier_term_stays_invalid_when_the_lease_is_extended_again() {
         shuttle::check_random(
             || {
                 let second_ns = 1_000_000_000;
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn locks_join_no_term_that_begins_during_a_close() {
+    fn locks_do_not_join_a_term_that_begins_during_a_close() {
         shuttle::check_random(
             || {
                 let lease = Lease::new(Clock::simulated(Clocks { boot_ns: 1_000, real_ns: 0 }));
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn l9_a_step_of_real_time_shortens_the_time_that_is_left() {
+    fn l9_a_wall_clock_jump_shortens_the_remaining_time() {
         let now = Clocks { boot_ns: 1_000, real_ns: 5_000 };
         let left_ns = [4_100, 4_000, 3_900, 2_000].map(|lead_ns| left(2_000, lead_ns, now).as_nanos());
         assert_eq!(left_ns, [1_000, 1_000, 900, 0]);

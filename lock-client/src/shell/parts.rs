@@ -161,7 +161,7 @@ impl SharedSession for SessionParts {
         }
         // Do this first, because the rest takes time proportional to the size of the cache.
         self.locks.context.drop_wait.end();
-        self.end_locks(|parts| session_events::end(parts, before.ended_as(stage)));
+        self.end_locks(|parts| session_events::end(parts, before.final_stage(stage)));
         self.recoverer.end();
         self.releaser.end();
         self.shared.over.send_replace(true);

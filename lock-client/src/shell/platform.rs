@@ -17,7 +17,7 @@ pub(crate) fn host_name() -> String {
 
 /// Time since 1970, in ns. It comes from the C library, so that tools such as libfaketime can change it.
 #[inline]
-pub(crate) fn real_ns() -> u64 {
+pub(crate) fn wall_clock_ns() -> u64 {
     nanoseconds(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 

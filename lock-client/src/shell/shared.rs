@@ -111,7 +111,7 @@ impl Shared {
     /// nothing.
     pub(super) fn advance(&self, stage: Stage) -> Stage {
         let next =
-            |before: u8| (!Stage::of(before).is_over()).then(|| before.max(Stage::of(before).ended_as(stage) as u8));
+            |before: u8| (!Stage::of(before).is_over()).then(|| before.max(Stage::of(before).final_stage(stage) as u8));
         let before = self.stage.try_update(Ordering::SeqCst, Ordering::SeqCst, next).unwrap_or_else(|before| before);
         self.lease.is_session_lost.fetch_or(self.stage() == Stage::Lost, Ordering::SeqCst);
         Stage::of(before)
@@ -157,7 +157,7 @@ impl Shared {
     /// Records a token that a user is about to receive.
     pub(crate) fn on_token(&self, token: FencingToken) {
         if let Some(identity) = self.identity.get() {
-            identity.on_number(token.0);
+            identity.on_token_or_id(token.0);
         }
     }
 

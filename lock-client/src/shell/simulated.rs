@@ -256,7 +256,7 @@ impl SimulatedClient {
     /// The boot time at which [`SimulatedClient::act`] next has work to do if nothing happens first, in ns. It may be
     /// in the past.
     pub fn next_ns(&self) -> Option<u64> {
-        if self.clerk.is_needed() { self.clerk.next_ns() } else { None }
+        if self.clerk.has_sessions() { self.clerk.next_ns() } else { None }
     }
 
     /// See [`crate::LockClient::acquire`].

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::core::grace::Grace;
 use crate::core::session::nanoseconds;
 use crate::core::session_events::Stage;
-use crate::shell::lease::{LOOK, Lease};
+use crate::shell::lease::{CLOCK_POLL_INTERVAL, Lease};
 use crate::shell::shared::Shared;
 use crate::shell::sync::atomic::{AtomicBool, Ordering};
 use crate::shell::sync::until;
@@ -117,7 +117,11 @@ impl GuardState {
             last = guard_state();
             if last == GuardState::Suspended {
                 // Without an outage, the clerk has not seen the lease expire, and may never see it.
-                on_stale(lease.end_of_grace_ns(grace).unwrap_or_else(|| lease.clock.boot_ns() + nanoseconds(LOOK)));
+                on_stale(
+                    lease
+                        .end_of_grace_ns(grace)
+                        .unwrap_or_else(|| lease.clock.boot_ns() + nanoseconds(CLOCK_POLL_INTERVAL)),
+                );
             }
             last == wanted || last == GuardState::Lost
         };

@@ -18,7 +18,7 @@ async fn take(client: &LockClient) -> LockGuard {
 }
 
 /// Uses the lock until it stays cached.
-async fn heat(client: &LockClient) {
+async fn make_hot(client: &LockClient) {
     for _ in 0..10_000 {
         drop(take(client).await);
         if client.acquire_if_cached("l", Exclusive).is_some() {
@@ -29,7 +29,7 @@ async fn heat(client: &LockClient) {
 }
 
 #[tokio::test]
-async fn c1_a_lock_that_is_used_ten_times_has_no_holder_after_each_use() {
+async fn c1_a_lock_acquired_ten_times_has_no_holder_after_each_release() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster, CacheMode::Hot).await;
     let other = connect(&cluster, CacheMode::Hot).await;
@@ -43,18 +43,18 @@ async fn c1_a_lock_that_is_used_ten_times_has_no_holder_after_each_use() {
 }
 
 #[tokio::test]
-async fn c1_a_hot_lock_is_cached_and_is_released_after_a_rest() {
+async fn c1_a_hot_lock_is_cached_and_is_released_once_idle() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster, CacheMode::Hot).await;
-    heat(&client).await;
+    make_hot(&client).await;
     until("the release", || cluster.control.holders("l") == 0).await;
 }
 
 #[tokio::test]
-async fn c3_a_late_write_is_refused_after_the_next_use_of_the_same_client() {
+async fn c3_a_late_write_is_rejected_after_the_same_clients_next_acquisition() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster, CacheMode::Hot).await;
-    heat(&client).await;
+    make_hot(&client).await;
     let store = FencedStore::new(0);
     let late = take(&client).await.token();
     for value in 1..=3 {
@@ -82,7 +82,7 @@ async fn c3_local_waiters_share_a_grant_only_until_its_token_is_read() {
 }
 
 #[tokio::test]
-async fn c3_a_token_that_an_explicit_use_has_read_goes_to_no_other_kind_of_use() {
+async fn c3_a_token_read_under_explicit_caching_is_not_reused_by_other_cache_modes() {
     let cluster = Cluster::start(1);
     let explicit = connect(&cluster, CacheMode::Explicit).await;
     let hot = explicit.with_cache_mode(CacheMode::Hot);
@@ -97,7 +97,7 @@ async fn c3_a_token_that_an_explicit_use_has_read_goes_to_no_other_kind_of_use()
 }
 
 #[tokio::test]
-async fn c3_shared_uses_overlap_after_one_has_read_the_token() {
+async fn c3_shared_acquisitions_overlap_after_one_has_read_the_token() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster, CacheMode::Hot).await;
     let first = client.acquire("l", Shared).await.expect("the lock");

@@ -57,7 +57,7 @@ async fn c5_locks_and_permits_that_stay_in_use_are_left_as_after_a_crash() {
 }
 
 #[tokio::test]
-async fn c5_a_close_ends_the_session_if_no_lock_is_in_use_or_the_guards_are_bare() {
+async fn c5_close_ends_the_session_if_no_lock_is_in_use_or_the_guards_are_manual() {
     let cluster = Cluster::start(1);
     let (client, flushed) = connect(&cluster).await;
     let _manual = client.acquire("bare", Exclusive).await.expect("the lock");

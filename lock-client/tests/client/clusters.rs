@@ -18,7 +18,7 @@ async fn connect(builder: Builder) -> LockClient {
 }
 
 /// Waits until clients have dialled the cluster a few more times.
-async fn is_dialled(cluster: &Cluster) {
+async fn wait_for_more_dials(cluster: &Cluster) {
     let before = cluster.control.hellos.load(SeqCst);
     until("further dials", || cluster.control.hellos.load(SeqCst) > before + 2).await;
 }
@@ -34,7 +34,7 @@ async fn c4_a_client_keeps_its_locks_while_another_cluster_runs_at_a_retired_add
     own.control.kill(0);
     let second = async { builder.connect_timeout(LONG).connect().await.expect("a session") };
     let restart = async {
-        is_dialled(&foreign).await;
+        wait_for_more_dials(&foreign).await;
         own.restart(0).await;
     };
     let (second, ()) = soon("a session", async { tokio::join!(second, restart) }).await;
@@ -46,7 +46,7 @@ async fn c4_a_client_keeps_its_locks_while_another_cluster_runs_at_a_retired_add
 }
 
 #[tokio::test]
-async fn c4_a_client_moves_to_a_cluster_that_has_replaced_its_own_when_its_lease_has_ended() {
+async fn c4_a_client_moves_to_a_replacement_cluster_once_its_lease_has_expired() {
     let own = Cluster::start(1);
     let log = Arc::new(Mutex::new(Vec::new()));
     let of_client = Arc::clone(&log);
@@ -70,14 +70,14 @@ async fn c4_a_client_moves_to_a_cluster_that_has_replaced_its_own_when_its_lease
 }
 
 #[tokio::test]
-async fn c4_a_client_without_a_lease_does_not_move_to_half_of_its_endpoints() {
+async fn c4_a_client_without_a_lease_does_not_move_to_a_cluster_at_only_half_of_its_endpoints() {
     let own = Cluster::start(1);
     let foreign = Cluster::start(1);
     let builder = LockClient::builder([own.addresses(), foreign.addresses()].concat()).lease(SHORT);
     let client = connect(builder).await;
     own.control.kill(0);
     until("the end of the lease", || client.state() == SessionState::Suspended).await;
-    is_dialled(&foreign).await;
+    wait_for_more_dials(&foreign).await;
     own.restart(0).await;
     until("the session resumes", || client.state() == SessionState::Connected).await;
     assert_eq!(foreign.control.callbacks_opened.load(SeqCst), 0);

@@ -61,7 +61,7 @@ impl Writer {
 }
 
 /// A client whose hook writes for lock "l", and another client that waits for the lock.
-async fn writing(cluster: &Cluster, lease_ms: u64) -> (LockClient, Arc<Writer>, JoinHandle<()>) {
+async fn clients_with_writing_hook(cluster: &Cluster, lease_ms: u64) -> (LockClient, Arc<Writer>, JoinHandle<()>) {
     let one = connect(cluster, lease_ms).await;
     let two = connect(cluster, 60_000).await;
     let writer = Arc::new(Writer {
@@ -80,9 +80,9 @@ async fn writing(cluster: &Cluster, lease_ms: u64) -> (LockClient, Arc<Writer>, 
 }
 
 #[tokio::test]
-async fn l10_a_hook_is_stopped_at_the_end_of_the_lease_and_called_again_after_its_renewal() {
+async fn l10_a_hook_is_stopped_at_lease_expiry_and_called_again_after_renewal() {
     let cluster = Cluster::start(1);
-    let (_one, writer, waiting) = writing(&cluster, 2_000).await;
+    let (_one, writer, waiting) = clients_with_writing_hook(&cluster, 2_000).await;
     cluster.control.freeze.store(true, Ordering::SeqCst);
     until("it is stopped", || !writer.is_writing()).await;
     assert!(writer.valid_for().is_zero());
@@ -97,7 +97,7 @@ async fn l10_a_hook_is_stopped_at_the_end_of_the_lease_and_called_again_after_it
 #[tokio::test]
 async fn a_hook_is_stopped_for_good_when_its_session_is_lost() {
     let cluster = Cluster::start(1);
-    let (_one, writer, waiting) = writing(&cluster, 60_000).await;
+    let (_one, writer, waiting) = clients_with_writing_hook(&cluster, 60_000).await;
     waiting.abort();
     cluster.control.expire_all();
     cluster.control.kill(0);
@@ -107,9 +107,9 @@ async fn a_hook_is_stopped_for_good_when_its_session_is_lost() {
 }
 
 #[tokio::test]
-async fn l23_a_hook_of_a_lock_taken_by_force_is_stopped_before_the_next_grant() {
+async fn l23_the_hook_of_a_force_released_lock_is_stopped_before_the_next_grant() {
     let cluster = Cluster::start(1);
-    let (_one, writer, waiting) = writing(&cluster, 1000).await;
+    let (_one, writer, waiting) = clients_with_writing_hook(&cluster, 1000).await;
     cluster.control.force("l", HOUR);
     soon("the other's lock", waiting).await.expect("the task ends");
     assert!(!writer.is_writing() && writer.valid_for().is_zero());
@@ -119,7 +119,7 @@ async fn l23_a_hook_of_a_lock_taken_by_force_is_stopped_before_the_next_grant() 
 #[tokio::test]
 async fn abandoning_a_client_stops_its_hooks_before_a_server_has_answered() {
     let cluster = Cluster::start(1);
-    let (one, writer, waiting) = writing(&cluster, 60_000).await;
+    let (one, writer, waiting) = clients_with_writing_hook(&cluster, 60_000).await;
     waiting.abort();
     cluster.control.kill(0);
     let abandoning = tokio::spawn(async move { one.abandon_now().await });
@@ -129,7 +129,7 @@ async fn abandoning_a_client_stops_its_hooks_before_a_server_has_answered() {
 }
 
 #[test]
-fn a_hook_that_blocks_sees_the_end_of_the_lease() {
+fn a_blocking_hook_sees_the_lease_expire() {
     let cluster = Cluster::start(1);
     let connect = |lease_ms| {
         let builder = LockClient::builder(cluster.addresses()).lease(Duration::from_millis(lease_ms));
@@ -217,7 +217,7 @@ async fn l10_no_hook_is_called_without_a_valid_lease() {
 }
 
 #[tokio::test]
-async fn a_hook_that_owns_its_client_is_dropped_at_the_end_of_the_session() {
+async fn a_hook_that_owns_its_client_is_dropped_when_the_session_ends() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster, 10_000).await;
     let owned = client.clone();

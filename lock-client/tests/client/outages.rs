@@ -92,7 +92,7 @@ async fn c6_a_wait_that_was_queued_and_ends_during_an_outage_is_unavailable() {
 }
 
 #[tokio::test]
-async fn c6_a_try_of_several_locks_gets_all_or_none_and_fails_without_an_answer() {
+async fn c6_a_try_on_several_locks_gets_all_or_none_and_fails_without_an_answer() {
     let cluster = Cluster::start(1);
     let holder = connect(&cluster).await;
     let client = connect(&cluster).await;
@@ -128,7 +128,7 @@ async fn c7_cancelled_watches_leave_room_for_other_calls_on_the_connection() {
 }
 
 #[tokio::test]
-async fn c9_each_change_of_the_session_is_reported_and_names_the_cause_of_a_loss() {
+async fn c9_each_session_state_change_is_reported_and_a_loss_includes_its_cause() {
     use SessionState::{Connected, Disconnected, Lost, Suspended};
     let cluster = Cluster::start(1);
     let states = Arc::new(Mutex::new(Vec::new()));

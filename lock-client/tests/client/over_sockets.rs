@@ -40,7 +40,7 @@ async fn a_cached_lock_is_acquired_without_a_request() {
 }
 
 #[tokio::test]
-async fn a_released_lock_has_a_greater_token_for_the_next_user_of_the_same_client() {
+async fn a_released_lock_has_a_higher_token_for_the_next_user_in_the_same_client() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster, 10_000).await;
     let first = client.acquire("l", Exclusive).await.expect("the lock");
@@ -51,7 +51,7 @@ async fn a_released_lock_has_a_greater_token_for_the_next_user_of_the_same_clien
 }
 
 #[tokio::test]
-async fn a_cached_lock_is_flushed_before_another_client_has_it() {
+async fn a_cached_lock_is_flushed_before_another_client_gets_it() {
     let cluster = Cluster::start(1);
     let one = connect(&cluster, 10_000).await;
     let two = connect(&cluster, 10_000).await;
@@ -120,7 +120,7 @@ async fn guards_survive_a_restart_of_the_server_within_the_lease() {
 }
 
 #[tokio::test]
-async fn l10_guards_die_with_the_lease_and_a_later_renewal_resumes_the_session() {
+async fn l10_lease_expiry_invalidates_guards_and_a_later_renewal_resumes_the_session() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster, 600).await;
     let events = Arc::new(parking_lot::Mutex::new(Vec::new()));
@@ -243,7 +243,7 @@ async fn l18_a_try_gets_a_lock_that_is_idle_in_another_cache() {
 }
 
 #[tokio::test]
-async fn l23_a_lock_taken_by_force_is_granted_to_another_client_after_the_drop_of_its_guard() {
+async fn l23_a_force_released_lock_is_granted_to_another_client_after_its_guard_is_dropped() {
     let cluster = Cluster::start(1);
     let one = connect(&cluster, 5000).await;
     let two = connect(&cluster, 5000).await;
@@ -266,7 +266,7 @@ async fn l23_a_lock_taken_by_force_is_granted_to_another_client_after_the_drop_o
 }
 
 #[tokio::test]
-async fn l23_a_program_that_keeps_a_dead_guard_can_acquire_the_lock_again_after_a_lease() {
+async fn l23_an_application_that_keeps_a_lost_guard_can_reacquire_the_lock_after_a_lease() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster, 1000).await;
     let guard = client.acquire("l", Exclusive).await.expect("the lock");
@@ -326,7 +326,7 @@ async fn a_client_reports_the_holders_of_locks_and_the_status_of_members() {
 }
 
 #[tokio::test]
-async fn a_client_asks_before_a_try_unless_its_last_tries_have_succeeded() {
+async fn a_client_checks_for_a_holder_before_a_try_unless_its_recent_tries_succeeded() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster, 600_000).await;
     let questions = || cluster.control.questions.load(Ordering::SeqCst);
@@ -347,13 +347,13 @@ async fn a_client_asks_before_a_try_unless_its_last_tries_have_succeeded() {
 }
 
 #[tokio::test]
-async fn hundreds_of_questions_take_turns() {
-    const QUESTIONS: usize = 270;
+async fn hundreds_of_concurrent_queries_take_turns() {
+    const QUERIES: usize = 270;
     let cluster = Cluster::start(1);
     let client = connect(&cluster, 4000).await;
     cluster.control.page_ms.store(100, Ordering::SeqCst);
     let mut questions = tokio::task::JoinSet::new();
-    for _ in 0..QUESTIONS {
+    for _ in 0..QUERIES {
         let asking = client.clone();
         questions.spawn(async move { asking.values_page("", None, 1).await.map(drop) });
     }

@@ -41,7 +41,7 @@ async fn wait(releasing: Releasing, is_blocking: bool) {
 }
 
 /// Makes the primary stop answering submissions.
-fn hang(cluster: &Cluster) {
+fn hang_primary(cluster: &Cluster) {
     cluster.control.way_ms.store(600_000, SeqCst);
 }
 
@@ -52,12 +52,16 @@ async fn guards_at_a_hanging_primary(cluster: &Cluster) -> (LockClient, Vec<Lock
     for number in 0..12 {
         guards.push(take(&client, &number.to_string()).await);
     }
-    hang(cluster);
+    hang_primary(cluster);
     (client, guards)
 }
 
 /// Opens another session, whose observer drops the guard and stops the client's clerk until the sender is dropped.
-async fn stop_in_a_turn(cluster: &Cluster, client: &LockClient, guard: Option<LockGuard>) -> (LockClient, Sender<()>) {
+async fn block_clerk_mid_turn(
+    cluster: &Cluster,
+    client: &LockClient,
+    guard: Option<LockGuard>,
+) -> (LockClient, Sender<()>) {
     let stopped = Arc::new(Flag::default());
     let (resume, resumed) = channel();
     let first_call = Mutex::new(Some((guard, Arc::clone(&stopped), resumed)));
@@ -82,9 +86,9 @@ impl Wake for Flag {
 }
 
 /// Blocks the thread that wakes it, until the test has also passed the barrier twice.
-struct Stop(std::sync::Barrier);
+struct BlockingWaker(std::sync::Barrier);
 
-impl Wake for Stop {
+impl Wake for BlockingWaker {
     fn wake(self: Arc<Self>) {
         self.0.wait();
         self.0.wait();
@@ -92,14 +96,14 @@ impl Wake for Stop {
 }
 
 #[tokio::test]
-async fn c2_a_user_writes_its_release_while_the_clerk_stands_still_between_turns() {
+async fn c2_a_user_writes_its_release_while_the_clerk_is_stalled_between_turns() {
     let cluster = Cluster::start(1);
     let client = connect(&cluster).await;
     let guard = take(&client, "l").await;
     let _busy = take(&client, "busy").await;
-    let stop = Arc::new(Stop(std::sync::Barrier::new(2)));
+    let stop = Arc::new(BlockingWaker(std::sync::Barrier::new(2)));
     // The clerk thread runs the timers between its turns.
-    let (_other, resume) = stop_in_a_turn(&cluster, &client, None).await;
+    let (_other, resume) = block_clerk_mid_turn(&cluster, &client, None).await;
     let mut waiting = client.acquire_timeout("busy", Exclusive, Duration::from_millis(10)).boxed();
     assert!(waiting.poll_unpin(&mut Context::from_waker(&Waker::from(Arc::clone(&stop)))).is_pending());
     drop(resume);
@@ -117,8 +121,8 @@ async fn c2_the_wait_outlasts_a_starved_clerk_and_needs_no_answer() {
             let cluster = Cluster::start(1);
             let client = connect(&cluster).await;
             let guard = take(&client, "l").await;
-            let (other, resume) = stop_in_a_turn(&cluster, &client, None).await;
-            hang(&cluster);
+            let (other, resume) = block_clerk_mid_turn(&cluster, &client, None).await;
+            hang_primary(&cluster);
 
             let began = Instant::now();
             let waiting = tokio::spawn(wait(guard.finish_uncached(), is_blocking).map(move |()| began.elapsed()));
@@ -188,13 +192,13 @@ async fn c2_there_is_no_wait_for_a_cached_lock_or_without_a_connection() {
 }
 
 #[tokio::test]
-async fn an_idle_clerk_notices_that_a_request_of_a_user_has_no_answer() {
+async fn an_idle_clerk_notices_that_a_users_request_is_unanswered() {
     let cluster = Cluster::start(2);
     let client = connect(&cluster).await;
     // The first calls' timers fire during this sleep. The next one is a minute away.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let hellos = cluster.control.hellos.load(SeqCst);
-    hang(&cluster);
+    hang_primary(&cluster);
     let mut waiting = client.acquire("l", Exclusive).boxed();
     assert!((&mut waiting).now_or_never().is_none());
     let searches = || cluster.control.hellos.load(SeqCst) > hellos || client.state() == SessionState::Disconnected;
@@ -209,13 +213,13 @@ async fn c6_a_timeout_during_the_clerks_turn_finds_the_grant_of_that_turn() {
     let guard = take(&client, "l").await;
     let expired = Arc::new(Flag::default());
     // The clerk thread runs the timers, so this one cannot fire during the first poll.
-    let (_first, resume) = stop_in_a_turn(&cluster, &client, None).await;
+    let (_first, resume) = block_clerk_mid_turn(&cluster, &client, None).await;
     let mut waiting = client.acquire_timeout("l", Exclusive, Duration::from_millis(10)).boxed();
     assert!(waiting.poll_unpin(&mut Context::from_waker(&Waker::from(Arc::clone(&expired)))).is_pending());
     drop(resume);
     until("the timeout", || expired.0.load(SeqCst)).await;
 
-    let (_second, resume) = stop_in_a_turn(&cluster, &client, Some(guard)).await;
+    let (_second, resume) = block_clerk_mid_turn(&cluster, &client, Some(guard)).await;
     let result = waiting.now_or_never();
     drop(resume);
     assert_matches!(result, Some(Ok(_)));

@@ -20,7 +20,7 @@ fn builder(cluster: &Cluster, lease: Duration) -> Builder {
     LockClient::builder(cluster.addresses()).lease(lease)
 }
 
-async fn takes(client: &LockClient, name: &str) {
+async fn assert_acquires(client: &LockClient, name: &str) {
     drop(soon(name, client.acquire(name, Exclusive)).await.expect("the lock"));
 }
 
@@ -56,17 +56,17 @@ async fn hundreds_of_sessions_use_one_connection_and_exclude_each_other() {
 }
 
 #[tokio::test]
-async fn a_shared_connection_outlives_its_first_session_and_comes_back_after_its_last() {
+async fn a_shared_connection_outlives_its_first_session_and_reopens_after_its_last() {
     let cluster = Cluster::start(1);
     let first = connect(builder(&cluster, LONG)).await;
     let share = || LockClient::builder([""; 0]).share_connection(&first);
     let second = connect(share()).await;
     first.close().await.expect("a clean close");
     assert_eq!(first.acquire("l", Exclusive).await.expect_err("it is closed"), AcquireError::Closed);
-    takes(&second, "l").await;
+    assert_acquires(&second, "l").await;
     drop(second);
     for _ in 0..20 {
-        takes(&connect(share()).await, "l").await;
+        assert_acquires(&connect(share()).await, "l").await;
     }
 }
 
@@ -75,13 +75,13 @@ async fn all_sessions_of_a_connection_get_their_revokes_after_a_failover() {
     let cluster = Cluster::start(2);
     let first = connect(builder(&cluster, LONG)).await;
     let second = connect(builder(&cluster, LONG).share_connection(&first)).await;
-    takes(&first, "first").await;
-    takes(&second, "second").await;
+    assert_acquires(&first, "first").await;
+    assert_acquires(&second, "second").await;
     cluster.control.set_primary(1);
     cluster.control.kill(0);
     let third = connect(builder(&cluster, LONG).share_connection(&first)).await;
-    takes(&third, "first").await;
-    takes(&third, "second").await;
+    assert_acquires(&third, "first").await;
+    assert_acquires(&third, "second").await;
 }
 
 #[tokio::test]
@@ -101,30 +101,30 @@ async fn l16_a_session_without_notices_is_attached_again() {
     let lease = Duration::from_secs(2);
     let one = connect(builder(&cluster, lease)).await;
     let two = connect(builder(&cluster, lease)).await;
-    takes(&one, "l").await;
-    takes(&two, "other").await;
+    assert_acquires(&one, "l").await;
+    assert_acquires(&two, "other").await;
     cluster.control.mute_callbacks.store(true, SeqCst);
     let opened = cluster.control.callbacks_opened.load(SeqCst);
     // The grant notice is lost too, so the client asks again about its queued locks.
-    takes(&two, "l").await;
+    assert_acquires(&two, "l").await;
     until("it is attached again", || cluster.control.callbacks_opened.load(SeqCst) > opened).await;
 }
 
 #[tokio::test]
-async fn a_lock_that_the_program_asks_for_in_the_cache_stays_there_while_other_locks_move() {
+async fn an_explicitly_cached_lock_stays_cached_while_other_locks_move() {
     let cluster = Cluster::start(1);
     let one = connect(builder(&cluster, LONG)).await;
     let two = connect(builder(&cluster, LONG).no_cache()).await;
     for round in 0..30 {
         let name = format!("moves/{round}");
-        takes(&one, &name).await;
-        takes(&two, &name).await;
+        assert_acquires(&one, &name).await;
+        assert_acquires(&two, &name).await;
         assert!(two.lock(&name).expect("a name").acquire_cached(Exclusive).is_none());
     }
     for round in 0..5 {
         let name = format!("pinned/{round}");
         assert!(one.lock(&name).expect("a name").acquire_cached(Exclusive).is_none());
-        takes(&one, &name).await;
+        assert_acquires(&one, &name).await;
         assert!(one.lock(&name).expect("a name").acquire_cached(Exclusive).is_some());
     }
 }

@@ -9,7 +9,7 @@ use test_cluster::fake::Cluster;
 use test_cluster::wait::{soon, until};
 
 #[tokio::test]
-async fn l32_spare_connections_save_the_dials_of_failovers() {
+async fn l32_spare_connections_avoid_dials_during_failovers() {
     let cluster = Cluster::start(3);
     let control = &cluster.control;
     let builder = LockClient::builder(cluster.addresses()).lease(Duration::from_secs(5));

@@ -10,7 +10,7 @@ use test_cluster::fake::Cluster;
 use test_cluster::wait::soon;
 
 #[tokio::test]
-async fn a_watch_reports_silence_when_the_lease_ends_and_then_the_end_of_the_silence() {
+async fn a_watch_reports_when_silence_begins_at_lease_expiry_and_when_it_ends() {
     let cluster = Cluster::start(1);
     let client = LockClient::builder(cluster.addresses()).lease(Duration::from_secs(2)).connect().await;
     let client = client.expect("the cluster runs");

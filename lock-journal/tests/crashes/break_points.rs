@@ -81,7 +81,7 @@ impl BreakPoints {
         armed.remove(index).split(' ').next().map(str::to_owned)
     }
 
-    async fn act(&self, action: Option<String>) -> Result<()> {
+    async fn perform_action(&self, action: Option<String>) -> Result<()> {
         match action.as_deref() {
             None => {}
             Some("report") => println!("passed"),
@@ -115,9 +115,9 @@ impl ObjectStore for BreakPoints {
         if self.conditions == Conditions::Ignored {
             options.mode = PutMode::Overwrite;
         }
-        self.act(self.take("before put", path)).await?;
+        self.perform_action(self.take("before put", path)).await?;
         let result = self.store.put_opts(path, payload, options).await;
-        self.act(self.take("after put", path)).await?;
+        self.perform_action(self.take("after put", path)).await?;
         result
     }
 
@@ -134,7 +134,7 @@ impl ObjectStore for BreakPoints {
                 let path = path?;
                 this.record("delete", &path);
                 let result = this.store.delete(&path).await;
-                this.act(this.take("after delete", &path)).await?;
+                this.perform_action(this.take("after delete", &path)).await?;
                 result.map(|()| path)
             }
         };

@@ -10,10 +10,10 @@ use lock_journal::{Error, Journal};
 use test_bucket::{ACCESS_KEY, BUCKET, Fault, Proxy, REGION, S3Server, SECRET_KEY};
 
 use crate::client::{begin, read};
-use crate::faults::{Plan, run_banks};
+use crate::faults::{FaultPlan, run_banks};
 use crate::setup::{Setup, files, open_store};
 
-pub(crate) fn a_bucket_with_versioning_is_refused_unless_the_program_accepts_it(setup: Setup) {
+pub(crate) fn a_versioned_bucket_is_rejected_unless_the_application_allows_it(setup: Setup) {
     // The other tests share a bucket without versioning.
     let server = S3Server::start(files());
     let body = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>";
@@ -50,7 +50,7 @@ pub(crate) fn a_changed_upload_is_not_confirmed(setup: Setup) {
     });
 }
 
-pub(crate) fn one_bad_answer_is_not_damage(setup: Setup) {
+pub(crate) fn one_corrupt_response_is_not_reported_as_damage(setup: Setup) {
     let proxy = Proxy::before(&setup.storage);
     setup.run(async {
         let writer = setup.open().await;
@@ -71,7 +71,7 @@ pub(crate) fn one_bad_answer_is_not_damage(setup: Setup) {
 }
 
 /// `JOURNAL_FAULT_SECONDS` sets the duration.
-pub(crate) fn failing_requests_keep_the_sum_and_every_confirmed_transfer(mut setup: Setup) {
+pub(crate) fn request_failures_preserve_the_total_and_every_confirmed_transfer(mut setup: Setup) {
     let seconds = std::env::var("JOURNAL_FAULT_SECONDS").map_or(20, |text| text.parse().expect("a number"));
     let proxy = Proxy::before(&setup.storage);
     let seed = test_size::seed();
@@ -79,7 +79,7 @@ pub(crate) fn failing_requests_keep_the_sum_and_every_confirmed_transfer(mut set
     // The tellers go through the proxy, while the audit uses the store that the setup opened.
     setup.storage = proxy.endpoint();
     setup.has_faults = true;
-    let plan = Plan { faults: 3, at_least: Duration::from_secs(seconds) };
+    let plan = FaultPlan { faults: 3, at_least: Duration::from_secs(seconds) };
     run_banks(&setup, 1, plan, || proxy.heal());
     let counts = proxy.counts();
     eprintln!("seed {seed}: {counts:?}");

@@ -59,31 +59,31 @@ impl Client {
     }
 
     #[track_caller]
-    pub(crate) fn line(&self) -> String {
+    pub(crate) fn read_line(&self) -> String {
         self.lines.recv_timeout(DEADLINE).expect("an answer")
     }
 
     #[track_caller]
-    pub(crate) fn ask(&self, command: &str) -> String {
+    pub(crate) fn run_command(&self, command: &str) -> String {
         self.send(command);
-        self.line()
+        self.read_line()
     }
 
     #[track_caller]
     pub(crate) fn run(&self, command: &str) {
-        assert_eq!(self.ask(command), "ok", "{command}");
+        assert_eq!(self.run_command(command), "ok", "{command}");
     }
 
     /// Runs a command until it stops at a break point.
     #[track_caller]
-    pub(crate) fn stop(&self, point: &str, command: &str) {
+    pub(crate) fn run_to_break_point(&self, point: &str, command: &str) {
         self.run(&format!("break stop {point}"));
-        assert_eq!(self.ask(command), "stopped");
+        assert_eq!(self.run_command(command), "stopped");
     }
 
     /// Checks that the last command is still blocked.
     #[track_caller]
-    pub(crate) fn assert_waits(&self) {
+    pub(crate) fn assert_blocked(&self) {
         assert_eq!(self.lines.recv_timeout(Duration::from_millis(500)), Err(mpsc::RecvTimeoutError::Timeout));
     }
 

@@ -18,7 +18,7 @@ use crate::client::{Client, begin, read};
 use crate::setup::{LONG_LEASE, Setup, files, open_store};
 
 /// Flips one bit of a file, and returns its previous content.
-async fn flip(setup: &Setup, path: &Path) -> Bytes {
+async fn flip_bit(setup: &Setup, path: &Path) -> Bytes {
     let good = setup.store.get(path).await.expect("it exists").bytes().await.expect("read");
     let mut bad = good.to_vec();
     let mut random = StdRng::seed_from_u64(test_size::seed());
@@ -28,7 +28,7 @@ async fn flip(setup: &Setup, path: &Path) -> Bytes {
 }
 
 /// Leaves behind a log with one entry per commit, whose owner no cluster knows about.
-fn dead_log(setup: &mut Setup, commits: &[&str]) -> Vec<Path> {
+fn leave_orphaned_log(setup: &mut Setup, commits: &[&str]) -> Vec<Path> {
     let victim = Client::open(setup, LONG_LEASE);
     for commit in commits {
         victim.run(&format!("commit {commit}"));
@@ -44,9 +44,9 @@ async fn assert_damaged(setup: &Setup, file: &Path) {
 }
 
 pub(crate) fn a_damaged_entry_in_the_middle_of_a_log_is_reported(mut setup: Setup) {
-    let entries = dead_log(&mut setup, &["a=1", "b=1", "c=1"]);
+    let entries = leave_orphaned_log(&mut setup, &["a=1", "b=1", "c=1"]);
     setup.run(async {
-        flip(&setup, &entries[1]).await;
+        flip_bit(&setup, &entries[1]).await;
         assert_damaged(&setup, &entries[1]).await;
         // The operator gives up on that transaction.
         setup.store.delete(&entries[1]).await.expect("deleted");
@@ -55,9 +55,9 @@ pub(crate) fn a_damaged_entry_in_the_middle_of_a_log_is_reported(mut setup: Setu
 }
 
 pub(crate) fn a_damaged_newest_entry_is_reported_and_kept(mut setup: Setup) {
-    let entries = dead_log(&mut setup, &["a=1 b=1", "a=2 b=2"]);
+    let entries = leave_orphaned_log(&mut setup, &["a=1 b=1", "a=2 b=2"]);
     setup.run(async {
-        let good = flip(&setup, &entries[1]).await;
+        let good = flip_bit(&setup, &entries[1]).await;
         for _ in 0..3 {
             assert_damaged(&setup, &entries[1]).await;
         }
@@ -76,14 +76,14 @@ pub(crate) fn a_damaged_version_does_not_replace_its_log_entry(mut setup: Setup)
     drop(setup.replace_servers());
     let version = setup.list("objects")[0].as_str().into();
     setup.run(async {
-        flip(&setup, &version).await;
+        flip_bit(&setup, &version).await;
         assert_damaged(&setup, &version).await;
         setup.store.delete(&version).await.expect("deleted");
         assert_eq!(read(&setup.open().await, "a").await.expect("read"), "a=1");
     });
 }
 
-pub(crate) fn an_object_whose_file_gives_an_error_is_not_absent(setup: Setup) {
+pub(crate) fn an_unreadable_object_is_not_reported_as_missing(setup: Setup) {
     setup.run(async {
         let journal = setup.open().await;
         begin(&journal, "a=1").await.expect("locked").commit().await.expect("committed");
@@ -113,9 +113,9 @@ pub(crate) fn a_commit_whose_directory_is_not_flushed_is_uncertain(setup: Setup)
     };
     let mut lines = BufReader::new(strace.stderr.take().expect("a pipe")).lines().map_while(Result::ok);
     if lines.any(|line| line.contains(" attached")) {
-        let answer = client.ask("commit a=2 b=2");
+        let answer = client.run_command("commit a=2 b=2");
         assert!(answer.starts_with("Uncertain"), "{answer}");
-        assert_eq!(Client::open(&setup, LONG_LEASE).ask("read a b"), "a=2 b=2");
+        assert_eq!(Client::open(&setup, LONG_LEASE).run_command("read a b"), "a=2 b=2");
     } else {
         test_size::skip("a_commit_whose_directory_is_not_flushed_is_uncertain (strace may not attach)");
     }
@@ -123,7 +123,7 @@ pub(crate) fn a_commit_whose_directory_is_not_flushed_is_uncertain(setup: Setup)
     strace.wait().expect("it ends with the client");
 }
 
-pub(crate) fn an_object_is_not_absent_in_a_storage_that_has_lost_the_journal(setup: Setup) {
+pub(crate) fn an_object_is_not_reported_as_missing_when_the_store_has_lost_the_journal(setup: Setup) {
     setup.run(async {
         let journal = setup.open().await;
         open_store(&setup.storage).delete(&format!("{}/format", setup.name).into()).await.expect("deleted");
@@ -143,7 +143,7 @@ fn share_with_an_object(setup: &Setup) -> TempDir {
 }
 
 /// Simulates an unmount, or the remount that follows it.
-fn exchange(directory: &str, mount_point: &TempDir) {
+fn toggle_mount(directory: &str, mount_point: &TempDir) {
     renameat_with(CWD, directory, CWD, mount_point.path(), RenameFlags::EXCHANGE).expect("exchanged");
 }
 
@@ -153,7 +153,7 @@ pub(crate) fn an_empty_mount_point_gives_errors_until_the_share_is_back(setup: S
         let reader = setup.open().await;
         let writer = setup.open().await;
         begin(&writer, "b=1").await.expect("locked").commit().await.expect("committed");
-        exchange(&setup.storage, &mount_point);
+        toggle_mount(&setup.storage, &mount_point);
         let value = reader.read("a").await;
         assert_matches!(&value, Err(Error::Storage(error)) if error.to_string().contains("mounted,"));
         assert!(writer.flush().await.is_err());
@@ -161,13 +161,13 @@ pub(crate) fn an_empty_mount_point_gives_errors_until_the_share_is_back(setup: S
         assert_matches!(committed, Err(Error::Uncertain(_)));
         let opened = Journal::open(setup.locks(), Arc::clone(&setup.store), &setup.name).await;
         assert_matches!(opened, Err(Error::Storage(_)));
-        exchange(&setup.storage, &mount_point);
+        toggle_mount(&setup.storage, &mount_point);
         assert_eq!(read(&reader, "a b").await.expect("read"), "a=1 b=1");
     });
     assert_eq!(mount_point.path().read_dir().expect("listed").count(), 0);
 }
 
-pub(crate) fn a_share_that_comes_and_goes_during_requests_gives_no_wrong_answer(setup: Setup) {
+pub(crate) fn remounting_a_share_during_requests_never_gives_a_wrong_result(setup: Setup) {
     let mount_point = share_with_an_object(&setup);
     let mut stored = 0;
     let object = setup.list("objects")[0].as_str().into();
@@ -179,7 +179,7 @@ pub(crate) fn a_share_that_comes_and_goes_during_requests_gives_no_wrong_answer(
         threads.spawn(move || {
             while ended.try_recv() == Err(std::sync::mpsc::TryRecvError::Empty) {
                 for _ in 0..2 {
-                    exchange(directory, mount_point);
+                    toggle_mount(directory, mount_point);
                 }
             }
         });

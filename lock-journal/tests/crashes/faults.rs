@@ -23,25 +23,26 @@ const PAUSE_BEYOND_LEASE: Duration = Duration::from_millis(1200);
 const PROGRESS_DEADLINE: Duration = Duration::from_secs(180);
 
 /// A fault stalls a bank for about one lease, so several banks run concurrently.
-pub(crate) fn kills_and_pauses_keep_the_sum_and_every_confirmed_transfer(setup: Setup) {
+pub(crate) fn kills_and_pauses_preserve_the_total_and_every_confirmed_transfer(setup: Setup) {
     let (banks, faults) = short_or_long((3, 4), (5, 200));
-    run_banks(&setup, banks, Plan { faults, at_least: Duration::ZERO }, || {});
+    run_banks(&setup, banks, FaultPlan { faults, at_least: Duration::ZERO }, || {});
 }
 
 /// The faults to inject into one bank.
 #[derive(Clone, Copy)]
-pub(crate) struct Plan {
+pub(crate) struct FaultPlan {
     /// Number of kills and pauses. More are injected if these take less than `at_least`.
     pub(crate) faults: usize,
     pub(crate) at_least: Duration,
 }
 
 /// Disturbs the banks, calls `heal`, and audits them.
-pub(crate) fn run_banks(setup: &Setup, banks: usize, plan: Plan, heal: impl FnOnce()) {
+pub(crate) fn run_banks(setup: &Setup, banks: usize, plan: FaultPlan, heal: impl FnOnce()) {
     let names: Vec<_> = (0..banks).map(|bank| format!("{}-{bank}", setup.name)).collect();
     let outputs: Vec<_> = std::thread::scope(|threads| {
         let banks = names.iter().zip(test_size::seed()..);
-        let runs: Vec<_> = banks.map(|(name, seed)| threads.spawn(move || disturb(setup, name, plan, seed))).collect();
+        let runs: Vec<_> =
+            banks.map(|(name, seed)| threads.spawn(move || inject_faults(setup, name, plan, seed))).collect();
         runs.into_iter().map(|run| run.join().expect("no panic")).collect()
     });
     heal();
@@ -52,7 +53,7 @@ pub(crate) fn run_banks(setup: &Setup, banks: usize, plan: Plan, heal: impl FnOn
 }
 
 /// Returns the number of faults, and the output of all tellers.
-fn disturb(setup: &Setup, bank: &str, plan: Plan, seed: u64) -> (usize, Vec<String>) {
+fn inject_faults(setup: &Setup, bank: &str, plan: FaultPlan, seed: u64) -> (usize, Vec<String>) {
     let end = Instant::now() + plan.at_least;
     let lease = short_or_long(SHORT_LEASE, SHORTEST_LEASE);
     let start = || {

@@ -39,9 +39,9 @@ fn main() -> ExitCode {
         _ => {}
     }
     let tests = tests![
-        faults::kills_and_pauses_keep_the_sum_and_every_confirmed_transfer,
-        recovery::a_crash_before_the_write_of_the_log_changes_nothing,
-        recovery::a_crash_after_the_write_of_the_log_changes_all_objects,
+        faults::kills_and_pauses_preserve_the_total_and_every_confirmed_transfer,
+        recovery::a_crash_before_the_log_write_changes_nothing,
+        recovery::a_crash_after_the_log_write_changes_all_objects,
         recovery::a_crash_between_the_writes_of_two_objects_changes_both,
         recovery::a_crash_of_the_recovering_client_before_the_seal_loses_nothing,
         recovery::a_crash_of_the_recovering_client_between_two_objects_loses_nothing,
@@ -54,14 +54,14 @@ fn main() -> ExitCode {
         damage::a_damaged_entry_in_the_middle_of_a_log_is_reported,
         damage::a_damaged_newest_entry_is_reported_and_kept,
         damage::a_damaged_version_does_not_replace_its_log_entry,
-        damage::an_object_is_not_absent_in_a_storage_that_has_lost_the_journal,
+        damage::an_object_is_not_reported_as_missing_when_the_store_has_lost_the_journal,
         late_writes::a_paused_client_cannot_extend_its_log,
         late_writes::a_paused_client_cannot_overwrite_a_newer_version_or_a_tombstone,
         late_writes::the_slower_of_two_recovering_clients_changes_nothing,
         late_writes::a_log_that_grows_while_it_is_sealed_is_replayed_completely,
         late_writes::a_lock_is_kept_while_an_append_outlasts_the_lease,
         late_writes::a_transaction_that_outlasts_the_lease_is_refused_and_can_be_repeated,
-        late_writes::a_commit_whose_answer_is_lost_is_confirmed,
+        late_writes::a_commit_whose_response_is_lost_is_confirmed,
         late_writes::a_replayed_commit_that_finds_a_late_seal_is_not_reported_as_failed,
         late_writes::a_commit_that_keeps_failing_is_decided_by_the_replay,
         usage::a_cached_read_makes_no_request_and_a_cached_transaction_makes_one,
@@ -70,22 +70,22 @@ fn main() -> ExitCode {
         usage::a_transaction_sees_its_changes_and_a_dropped_one_makes_none,
         usage::any_name_works_and_limits_are_reported,
         usage::a_dropped_journal_closes_itself,
-        usage::a_storage_without_create_if_absent_is_refused,
-        usage::a_forced_release_cannot_skip_the_log_of_a_holder,
+        usage::a_store_without_create_if_absent_is_rejected,
+        usage::a_forced_release_cannot_skip_the_holders_log,
         usage::a_session_that_an_operator_ends_loses_no_commit,
     ];
     let in_directory = tests![
-        damage::an_object_whose_file_gives_an_error_is_not_absent,
+        damage::an_unreadable_object_is_not_reported_as_missing,
         damage::a_commit_whose_directory_is_not_flushed_is_uncertain,
         damage::an_empty_mount_point_gives_errors_until_the_share_is_back,
-        damage::a_share_that_comes_and_goes_during_requests_gives_no_wrong_answer,
+        damage::remounting_a_share_during_requests_never_gives_a_wrong_result,
         damage::a_journal_of_version_0_1_2_opens_completely,
     ];
     let on_s3 = tests![
-        bucket::a_bucket_with_versioning_is_refused_unless_the_program_accepts_it,
+        bucket::a_versioned_bucket_is_rejected_unless_the_application_allows_it,
         bucket::a_changed_upload_is_not_confirmed,
-        bucket::one_bad_answer_is_not_damage,
-        bucket::failing_requests_keep_the_sum_and_every_confirmed_transfer,
+        bucket::one_corrupt_response_is_not_reported_as_damage,
+        bucket::request_failures_preserve_the_total_and_every_confirmed_transfer,
     ];
     // The first S3 test starts the server, which stops when this function returns.
     let s3 = Arc::new(OnceLock::new());

@@ -14,20 +14,20 @@ fn crash_in_commit(setup: &Setup, point: &str) -> String {
     let survivor = Client::open(setup, LONG_LEASE);
     let victim = Client::open(setup, SHORT_LEASE);
     victim.run("commit a=1 b=1");
-    victim.stop(point, "commit a=2 b= c=2");
+    victim.run_to_break_point(point, "commit a=2 b= c=2");
     assert_eq!(setup.list("objects"), [""; 0], "the objects are only in the log");
     victim.kill();
-    let values = survivor.ask("read a b c");
+    let values = survivor.run_command("read a b c");
     assert_eq!(setup.list("logs").len(), 1, "only the seal is left");
     assert_eq!(setup.list("open").len(), 1, "only the survivor is registered");
     values
 }
 
-pub(crate) fn a_crash_before_the_write_of_the_log_changes_nothing(setup: Setup) {
+pub(crate) fn a_crash_before_the_log_write_changes_nothing(setup: Setup) {
     assert_eq!(crash_in_commit(&setup, "before put logs/"), "a=1 b=1 c=");
 }
 
-pub(crate) fn a_crash_after_the_write_of_the_log_changes_all_objects(setup: Setup) {
+pub(crate) fn a_crash_after_the_log_write_changes_all_objects(setup: Setup) {
     assert_eq!(crash_in_commit(&setup, "after put logs/"), "a=2 b= c=2");
 }
 
@@ -35,10 +35,10 @@ pub(crate) fn a_crash_between_the_writes_of_two_objects_changes_both(setup: Setu
     let survivor = Client::open(&setup, LONG_LEASE);
     let victim = Client::open(&setup, SHORT_LEASE);
     victim.run("commit a=1 b=1");
-    victim.stop("before put objects/b", "flush");
+    victim.run_to_break_point("before put objects/b", "flush");
     setup.wait_until("a is written", || setup.list("objects").len() == 1);
     victim.kill();
-    assert_eq!(survivor.ask("read a b"), "a=1 b=1");
+    assert_eq!(survivor.run_command("read a b"), "a=1 b=1");
 }
 
 /// Kills a client, and then the client that replays its log, at a break point.
@@ -49,11 +49,11 @@ fn crash_in_replay(setup: &Setup, point: &str, written: usize) {
     victim.run("commit a=1 b=1");
     victim.run("commit a=2 b=2");
     victim.kill();
-    assert_eq!(recoverer.line(), "stopped");
+    assert_eq!(recoverer.read_line(), "stopped");
     setup.wait_until("the objects before the break point are written", || setup.list("objects").len() == written);
     survivor.send("read a b own");
     recoverer.kill();
-    assert_eq!(survivor.line(), "a=2 b=2 own=1");
+    assert_eq!(survivor.read_line(), "a=2 b=2 own=1");
     assert_eq!(setup.list("logs").len(), 2, "only the seals are left");
 }
 
@@ -80,9 +80,9 @@ pub(crate) fn a_replay_does_not_delete_a_file_that_was_created_again(setup: Setu
     two.run("flush");
     two.run("begin d=f");
     one.kill();
-    assert_eq!(three.line(), "passed", "client 3 has replayed the log");
+    assert_eq!(three.read_line(), "passed", "client 3 has replayed the log");
     two.run("end");
-    assert_eq!(three.ask("read d d/f other"), "d=f d/f=new other=1");
+    assert_eq!(three.run_command("read d d/f other"), "d=f d/f=new other=1");
 }
 
 /// Two clients change `b` in turn, and each has a change that is only in its log.
@@ -95,12 +95,12 @@ fn two_logs(setup: &Setup) -> [Client; 2] {
 
 pub(crate) fn a_log_is_replayed_after_all_clients_have_died(setup: Setup) {
     drop(two_logs(&setup));
-    assert_eq!(Client::open(&setup, LONG_LEASE).ask("read a b c"), "a=1 b=2 c=2");
+    assert_eq!(Client::open(&setup, LONG_LEASE).run_command("read a b c"), "a=1 b=2 c=2");
 }
 
 pub(crate) fn a_log_is_replayed_after_the_servers_have_lost_their_state(mut setup: Setup) {
     let [dead, paused] = two_logs(&setup);
-    paused.stop("before put logs/", "commit c=late");
+    paused.run_to_break_point("before put logs/", "commit c=late");
     paused.signal(Signal::STOP);
     let without_entries = Client::open(&setup, LONG_LEASE);
     without_entries.run("begin d=late");
@@ -108,22 +108,22 @@ pub(crate) fn a_log_is_replayed_after_the_servers_have_lost_their_state(mut setu
     drop(setup.replace_servers());
 
     let new = Client::open(&setup, LONG_LEASE);
-    assert_eq!(new.ask("read a b c d"), "a=1 b=2 c=2 d=");
+    assert_eq!(new.run_command("read a b c d"), "a=1 b=2 c=2 d=");
     paused.signal(Signal::CONT);
-    assert_eq!(paused.ask("resume"), "Ended");
+    assert_eq!(paused.run_command("resume"), "Ended");
     // Its lease is still valid, so only the seal stops it.
-    assert_eq!(without_entries.ask("end"), "Ended");
-    assert_eq!(Client::open(&setup, LONG_LEASE).ask("read a b c d"), "a=1 b=2 c=2 d=");
+    assert_eq!(without_entries.run_command("end"), "Ended");
+    assert_eq!(Client::open(&setup, LONG_LEASE).run_command("read a b c d"), "a=1 b=2 c=2 d=");
 }
 
 pub(crate) fn a_crash_of_a_closing_client_frees_its_locks(setup: Setup) {
     let survivor = Client::open(&setup, LONG_LEASE);
     let victim = Client::open(&setup, SHORT_LEASE);
     victim.run("commit a=1");
-    victim.stop("after delete open/", "close");
+    victim.run_to_break_point("after delete open/", "close");
     assert_eq!(setup.list("logs"), [""; 0]);
     victim.kill();
-    assert_eq!(survivor.ask("read a"), "a=1");
+    assert_eq!(survivor.run_command("read a"), "a=1");
 }
 
 pub(crate) fn a_journal_with_the_same_name_in_another_storage_is_independent(setup: Setup) {

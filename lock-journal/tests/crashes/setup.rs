@@ -28,9 +28,9 @@ pub(crate) fn files() -> &'static Path {
 
 /// Runs this test binary as a lock server.
 #[derive(Default)]
-pub(crate) struct ThisProgram;
+pub(crate) struct TestBinary;
 
-impl Program for ThisProgram {
+impl Program for TestBinary {
     fn command(&self, _: usize, arguments: &[String]) -> Command {
         let mut command = Command::new(std::env::current_exe().expect("it runs"));
         command.arg("--as-server").args(arguments).env("LOCK_SERVER_PARENT", std::process::id().to_string());
@@ -43,7 +43,7 @@ impl Program for ThisProgram {
 }
 
 pub(crate) struct Setup {
-    pub(crate) servers: Launcher<ThisProgram>,
+    pub(crate) servers: Launcher<TestBinary>,
     /// A directory, or the URL of an S3 server.
     pub(crate) storage: String,
     /// Name of the journal. The S3 tests share one bucket.
@@ -73,7 +73,7 @@ impl Setup {
     }
 
     /// Switches later clients to a new, empty cluster. Returns the old one, which keeps running.
-    pub(crate) fn replace_servers(&mut self) -> Launcher<ThisProgram> {
+    pub(crate) fn replace_servers(&mut self) -> Launcher<TestBinary> {
         std::mem::replace(&mut self.servers, self.runtime.block_on(Launcher::start(1)))
     }
 

@@ -149,7 +149,7 @@ pub(crate) fn a_dropped_journal_closes_itself(setup: Setup) {
     assert_eq!((setup.list("logs").len(), setup.list("objects").len()), (0, 1));
 }
 
-pub(crate) fn a_storage_without_create_if_absent_is_refused(setup: Setup) {
+pub(crate) fn a_store_without_create_if_absent_is_rejected(setup: Setup) {
     setup.run(async {
         for conditions in [Conditions::Ignored, Conditions::CheckedFirst] {
             let mut store = BreakPoints::new(Arc::clone(&setup.store));
@@ -169,19 +169,19 @@ pub(crate) fn a_storage_without_create_if_absent_is_refused(setup: Setup) {
 }
 
 /// Returns a request to force the release of an object's lock, and the session of the lock's first holder.
-async fn force_of(operator: &LockClient, setup: &Setup, object: &str) -> (ForceRelease, SessionId) {
+async fn force_release_request(operator: &LockClient, setup: &Setup, object: &str) -> (ForceRelease, SessionId) {
     let mut locks = operator.locks(&setup.name).await.expect("an answer").into_iter();
     let lock = locks.find(|lock| lock.name.as_str().ends_with(&format!("/objects/{object}"))).expect("it is held");
     (ForceRelease { token: lock.holders[0].token, name: lock.name, now: false }, lock.holders[0].session)
 }
 
-pub(crate) fn a_forced_release_cannot_skip_the_log_of_a_holder(setup: Setup) {
+pub(crate) fn a_forced_release_cannot_skip_the_holders_log(setup: Setup) {
     setup.run(async {
         let holder = setup.open().await;
         let other = setup.open().await;
         commit(&holder, "a=1 b=1").await;
         let operator = setup.locks().connect().await.expect("a session");
-        let (force, session) = force_of(&operator, &setup, "a").await;
+        let (force, session) = force_release_request(&operator, &setup, "a").await;
         let mut answers = Vec::new();
         for now in [false, true] {
             answers.push(operator.force_release(ForceRelease { now, ..force.clone() }).await);
@@ -194,7 +194,7 @@ pub(crate) fn a_forced_release_cannot_skip_the_log_of_a_holder(setup: Setup) {
 
         // A shared lock never protects unwritten changes.
         assert_eq!(read(&other, "c").await.expect("read"), "c=");
-        let (force, _) = force_of(&operator, &setup, "c").await;
+        let (force, _) = force_release_request(&operator, &setup, "c").await;
         assert_eq!(operator.force_release(force).await.expect("an answer").len(), 1);
         commit(&holder, "c=1").await;
         assert_eq!(read(&other, "c").await.expect("read"), "c=1", "the old holder does not use its cache");
@@ -210,10 +210,10 @@ pub(crate) fn a_session_that_an_operator_ends_loses_no_commit(setup: Setup) {
         holder.run(&format!("begin {object}=2"));
         setup.run(async {
             let client = setup.locks().connect().await.expect("a session");
-            let (_, session) = force_of(&client, &setup, object).await;
+            let (_, session) = force_release_request(&client, &setup, object).await;
             client.operator().end_session(session, now).await.expect("an answer");
         });
-        assert_eq!(survivor.ask(&format!("read {object}")), format!("{object}=1"));
-        assert_ne!(holder.ask("end"), "ok");
+        assert_eq!(survivor.run_command(&format!("read {object}")), format!("{object}=1"));
+        assert_ne!(holder.run_command("end"), "ok");
     }
 }

@@ -18,7 +18,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_own_or_the_previous_durability_must_fit_the_primary() {
+    fn a_joiners_current_or_previous_durability_must_match_the_primarys() {
         for (own, previous, primary, expected) in [
             (Nvm, None, FullSs, true),
             (Nvm, None, Ring, false),

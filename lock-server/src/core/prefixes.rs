@@ -59,12 +59,12 @@ impl<T> Prefixes<T> {
             if name.starts_with(prefix.as_str()) {
                 return Some(&name[..prefix.len()]);
             }
-            name = common_beginning(name, prefix);
+            name = common_prefix(name, prefix);
         }
     }
 }
 
-fn common_beginning<'a>(one: &'a str, other: &str) -> &'a str {
+fn common_prefix<'a>(one: &'a str, other: &str) -> &'a str {
     let differs = one.char_indices().zip(other.chars()).find(|((_, one), other)| one != other);
     differs.map_or(one, |((at, _), _)| &one[..at])
 }
@@ -77,7 +77,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_matching_prefixes_are_those_with_which_the_name_begins(
+        fn a_name_matches_exactly_the_prefixes_it_starts_with(
             prefixes in prop::collection::btree_set("[abé]{0,5}", 0..20),
             name in "[abé]{1,8}",
         ) {

@@ -13,14 +13,14 @@ pub(crate) async fn warn_if_moved(handle: Handle, configured: Endpoint, listen: 
     let mut changes = handle.status_changes();
     let known = changes.wait_for(|status| known(status).is_some()).await.ok().and_then(|status| known(&status));
     if let Some(known) = known.filter(|known| *known != configured.to_string()) {
-        let remedy = remedy(member, &known, &configured, &listen);
+        let remedy = address_fix_hint(member, &known, &configured, &listen);
         tracing::warn!(
             "the cluster knows member {member} at {known}, but its configuration says {configured}; {remedy}"
         );
     }
 }
 
-fn remedy(member: MemberId, known: &str, configured: &Endpoint, listen: &Endpoint) -> String {
+fn address_fix_hint(member: MemberId, known: &str, configured: &Endpoint, listen: &Endpoint) -> String {
     let correct = format!("put {member}={known} in the member list");
     if listen.to_string() == known {
         correct

@@ -12,7 +12,7 @@ use crate::shell::old_members::OldMembers;
 
 /// A reason why the primary is rejecting new sessions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Obstacle {
+pub(crate) enum RejectionReason {
     /// The cluster was restored, and the old one could still have a majority.
     OldMembers(OldMembers),
     /// The cluster was restored, and the old cluster's leases may last this much longer.
@@ -22,36 +22,40 @@ pub(crate) enum Obstacle {
     ConnectionLimit,
 }
 
-impl Obstacle {
+impl RejectionReason {
     /// Values of the `reason` label.
     pub(crate) const LABELS: [&str; 4] = ["restore", "log_full", "session_limit", "connection_limit"];
 
     /// Returns `None` if this member is opening sessions, or is not the active primary.
-    pub(crate) fn find(pulse: &Pulse, status: &Status, seats: &Seats) -> Option<Obstacle> {
+    pub(crate) fn find(pulse: &Pulse, status: &Status, seats: &Seats) -> Option<RejectionReason> {
         pulse.serving?;
-        let log_full = (!status.has_room()).then_some(Obstacle::LogFull);
-        let session_limit = pulse.is_at_session_limit.then_some(Obstacle::SessionLimit);
-        let connection_limit = seats.is_full().then_some(Obstacle::ConnectionLimit);
-        let old_members = OldMembers::awaited(pulse, status).map(Obstacle::OldMembers);
-        old_members.or(pulse.restore_wait.map(Obstacle::Restore)).or(log_full).or(session_limit).or(connection_limit)
+        let log_full = (!status.has_room()).then_some(RejectionReason::LogFull);
+        let session_limit = pulse.is_at_session_limit.then_some(RejectionReason::SessionLimit);
+        let connection_limit = seats.is_full().then_some(RejectionReason::ConnectionLimit);
+        let old_members = OldMembers::awaited(pulse, status).map(RejectionReason::OldMembers);
+        old_members
+            .or(pulse.restore_wait.map(RejectionReason::Restore))
+            .or(log_full)
+            .or(session_limit)
+            .or(connection_limit)
     }
 
     pub(crate) fn label(self) -> &'static str {
-        let [restore, log_full, session_limit, connection_limit] = Obstacle::LABELS;
+        let [restore, log_full, session_limit, connection_limit] = RejectionReason::LABELS;
         match self {
-            Obstacle::OldMembers(_) | Obstacle::Restore(_) => restore,
-            Obstacle::LogFull => log_full,
-            Obstacle::SessionLimit => session_limit,
-            Obstacle::ConnectionLimit => connection_limit,
+            RejectionReason::OldMembers(_) | RejectionReason::Restore(_) => restore,
+            RejectionReason::LogFull => log_full,
+            RejectionReason::SessionLimit => session_limit,
+            RejectionReason::ConnectionLimit => connection_limit,
         }
     }
 }
 
-impl fmt::Display for Obstacle {
+impl fmt::Display for RejectionReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Obstacle::OldMembers(old) => write!(f, "not accepting clients yet: {old}"),
-            Obstacle::Restore(wait) => write!(
+            RejectionReason::OldMembers(old) => write!(f, "not accepting clients yet: {old}"),
+            RejectionReason::Restore(wait) => write!(
                 f,
                 "not accepting clients for another {} s: {} of the old cluster may still be valid; no action is \
                  needed, but if --max-lease was too long, you can restore again from the original sources (see \
@@ -59,15 +63,15 @@ impl fmt::Display for Obstacle {
                 wait.as_millis().div_ceil(1000),
                 Condition::AwaitsOldLeases
             ),
-            Obstacle::LogFull => f.write_str(
+            RejectionReason::LogFull => f.write_str(
                 "not accepting new clients or granting locks, because the log is full until a snapshot is written; \
                  check the free space on the members' disks",
             ),
-            Obstacle::SessionLimit => f.write_str(
+            RejectionReason::SessionLimit => f.write_str(
                 "not accepting new clients, because the cluster has reached its session limit; close unused \
                  clients, or share one client per process",
             ),
-            Obstacle::ConnectionLimit => f.write_str(
+            RejectionReason::ConnectionLimit => f.write_str(
                 "not accepting new clients, because the max-connections limit has been reached; raise the limit, or \
                  share connections between clients",
             ),

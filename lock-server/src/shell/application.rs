@@ -25,7 +25,7 @@ use crate::shell::watches::Watches;
 #[derive(Debug)]
 pub struct LockApplication {
     machine: Machine,
-    outlets: Outlets,
+    outlets: EffectSinks,
     settings: LockSettings,
     pub(crate) bootstrap: BootstrapPolicy,
     /// Whether we have already logged that the `tokens` setting has no effect.
@@ -75,7 +75,7 @@ pub(crate) struct Serving {
 
 /// The receivers of effects.
 #[derive(Debug)]
-pub(crate) struct Outlets {
+pub(crate) struct EffectSinks {
     pub(crate) pulse: watch::Sender<Pulse>,
     pub(crate) revoker: Outlet<RevokerEvent>,
     pub(crate) retryer: Outlet<RetryerEvent>,
@@ -86,7 +86,7 @@ pub(crate) struct Outlets {
 
 impl LockApplication {
     /// Creates the application with an empty machine.
-    pub(crate) fn new(settings: LockSettings, bootstrap: BootstrapPolicy, outlets: Outlets) -> Self {
+    pub(crate) fn new(settings: LockSettings, bootstrap: BootstrapPolicy, outlets: EffectSinks) -> Self {
         let mut machine = Machine::default();
         let recording = outlets.history.record(&mut machine);
         let outages = OutageReporter::new(Arc::clone(&outlets.history), Arc::clone(&outlets.counters));
@@ -140,7 +140,7 @@ impl LockApplication {
     }
 
     /// Number of times this member has become the active primary.
-    pub(crate) fn terms(&self) -> u64 {
+    pub(crate) fn times_primary(&self) -> u64 {
         self.terms
     }
 
@@ -323,7 +323,7 @@ impl Application for LockApplication {
         self.outages.begin_serving(&self.machine);
         self.sample_history(false, true);
         self.outlets.watches.begin();
-        self.outlets.revoker.give(RevokerEvent::Serving);
+        self.outlets.revoker.send(RevokerEvent::Serving);
     }
 
     fn stopped_serving(&mut self) {
@@ -333,8 +333,8 @@ impl Application for LockApplication {
         tracing::info!("stopped serving");
         self.beat(|_| None);
         self.outlets.watches.end();
-        self.outlets.revoker.give(RevokerEvent::Stopped);
-        self.outlets.retryer.give(RetryerEvent::Stopped);
+        self.outlets.revoker.send(RevokerEvent::Stopped);
+        self.outlets.retryer.send(RetryerEvent::Stopped);
     }
 
     fn executed(&mut self) {
@@ -343,12 +343,12 @@ impl Application for LockApplication {
         if asked > 0 {
             self.outlets.counters.revokes(asked);
         }
-        self.outlets.retryer.give_all(grants, RetryerEvent::Granted);
-        self.outlets.revoker.give_all(notices, RevokerEvent::Notices);
-        self.outlets.revoker.give_all(revokes, RevokerEvent::Revokes);
+        self.outlets.retryer.send_chunked(grants, RetryerEvent::Granted);
+        self.outlets.revoker.send_chunked(notices, RevokerEvent::Notices);
+        self.outlets.revoker.send_chunked(revokes, RevokerEvent::Revokes);
         self.outlets
             .revoker
-            .give_all(widely_held.into_iter().map(|(name, _)| name).collect(), RevokerEvent::WidelyHeld);
+            .send_chunked(widely_held.into_iter().map(|(name, _)| name).collect(), RevokerEvent::WidelyHeld);
         if has_lost {
             self.outlets.revoker.lose();
         }

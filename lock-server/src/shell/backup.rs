@@ -43,9 +43,9 @@ enum Backup {
 }
 
 /// Frees the backup slot if the snapshot could not be taken.
-struct Place<'a>(&'a Backups);
+struct SlotGuard<'a>(&'a Backups);
 
-impl Drop for Place<'_> {
+impl Drop for SlotGuard<'_> {
     fn drop(&mut self) {
         let mut current = self.0.current.lock();
         if matches!(*current, Backup::Starting) {
@@ -60,7 +60,7 @@ impl Backups {
     }
 
     /// Returns the task that lets a backup report its age after the member has lost its majority.
-    pub(crate) fn follow_age(&self) -> impl Future<Output = ()> + use<> {
+    pub(crate) fn track_age(&self) -> impl Future<Output = ()> + use<> {
         let handle = self.handle.clone();
         let up_to_date_us = Arc::clone(&self.up_to_date_us);
         async move {
@@ -100,7 +100,7 @@ impl Backups {
             }
             *current = Backup::Starting;
         }
-        let place = Place(self);
+        let place = SlotGuard(self);
         let taken_us = last_up_to_date_us(&self.handle, &self.up_to_date_us);
         let image = self.handle.snapshot().await;
         let image = image.ok_or_else(|| {

@@ -16,14 +16,14 @@ use crate::shell::metrics::{Callback, Counters};
 /// The route to each session's client.
 #[derive(Debug)]
 pub(crate) struct Callbacks {
-    ways: Bindings<Way>,
+    ways: Bindings<Route>,
     /// Changes when this member stops being the active primary.
     stops: watch::Sender<()>,
     counters: Arc<Counters>,
 }
 
 #[derive(Debug)]
-struct Way {
+struct Route {
     /// The mailbox of the connection that has attached the session.
     mailbox: Weak<Mailbox>,
     renews_rarely: bool,
@@ -36,7 +36,7 @@ impl Callbacks {
 
     /// Sends the session's notices to this mailbox from now on.
     pub(crate) fn attach(&self, session: SessionId, mailbox: Weak<Mailbox>, renews_rarely: bool) {
-        self.ways.lock().insert(session, Way { mailbox, renews_rarely });
+        self.ways.lock().insert(session, Route { mailbox, renews_rarely });
     }
 
     /// See [`Bindings::tidy`].
@@ -60,7 +60,7 @@ impl Callbacks {
     }
 
     /// Changes when this member stops being the active primary.
-    pub(crate) fn stops(&self) -> watch::Receiver<()> {
+    pub(crate) fn stop_signal(&self) -> watch::Receiver<()> {
         self.stops.subscribe()
     }
 

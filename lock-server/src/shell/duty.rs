@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use crate::shell::outlet::Inlet;
 
 /// Maximum time to sleep.
-const IDLE: Duration = Duration::from_secs(1);
+const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of events handled before the next action.
-const EVENTS_AT_ONCE: usize = 256;
+const EVENT_BATCH_MAX: usize = 256;
 
 /// The revoker or the retryer. Times are measured from the start of the thread.
 pub(crate) trait Duty {
@@ -27,10 +27,10 @@ pub(crate) fn run<D: Duty>(mut duty: D, inlet: &Inlet<D::Event>) {
     let start = Instant::now();
     loop {
         let now = start.elapsed();
-        for event in inlet.take(EVENTS_AT_ONCE) {
+        for event in inlet.take(EVENT_BATCH_MAX) {
             duty.on_event(now, event);
         }
-        if inlet.has_lost() {
+        if inlet.has_lost_events() {
             duty.on_lost(now);
         }
 
@@ -44,7 +44,7 @@ pub(crate) fn run<D: Duty>(mut duty: D, inlet: &Inlet<D::Event>) {
             return;
         }
 
-        let until_due = duty.due().map_or(IDLE, |due| due.saturating_sub(start.elapsed()));
-        inlet.wait(until_due.min(IDLE));
+        let until_due = duty.due().map_or(SLEEP_MAX, |due| due.saturating_sub(start.elapsed()));
+        inlet.wait(until_due.min(SLEEP_MAX));
     }
 }

@@ -19,7 +19,7 @@ use crate::shell::options::preferred::PreferredPrimaries;
 use crate::shell::probe::probe;
 
 /// Timeout for fetching a possible successor's status, which takes four round trips, possibly to another region.
-const PROBE_MAX: Duration = Duration::from_secs(2);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between checks.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Number of consecutive checks that must call for a handover. Time daemons step the clocks of different hosts at
@@ -28,7 +28,7 @@ const CHECKS_MIN: u32 = 5;
 /// Number of checks skipped after the first attempt.
 const FIRST_PAUSE_CHECKS: u64 = 60;
 /// After a pause and this many checks without a successor, the pause is reset to its initial length.
-const CALM_CHECKS: u64 = 3600;
+const PAUSE_RESET_CHECKS: u64 = 3600;
 
 /// Runs until the task is dropped.
 pub(crate) async fn hand_over_when_due(handle: Handle, preferred: PreferredPrimaries, tls: Option<Tls>) {
@@ -39,7 +39,8 @@ pub(crate) async fn hand_over_when_due(handle: Handle, preferred: PreferredPrima
         tokio::time::sleep(CHECK_INTERVAL).await;
         let clocks = handle.compare_clocks();
         let by_clock = clocks.as_ref().and_then(|clocks| clocks.successor);
-        let wanted = first_with_room(candidates(&handle, &preferred, clocks.as_ref(), needed_op), tls.as_ref()).await;
+        let wanted =
+            first_with_disk_space(candidates(&handle, &preferred, clocks.as_ref(), needed_op), tls.as_ref()).await;
         let Some(successor) = timer.on_check(wanted) else { continue };
         let reasons = match by_clock {
             Some(_) => clocks.iter().flat_map(ClockComparison::problems).collect(),
@@ -93,9 +94,9 @@ fn can_be_primary(slot: &Slot, handle: &Handle, clocks: Option<&ClockComparison>
 
 /// The first member that does not report a full disk. It does not have to answer, because a wrong clock can prevent a
 /// new TLS connection.
-async fn first_with_room(candidates: Vec<Slot>, tls: Option<&Tls>) -> Option<MemberId> {
+async fn first_with_disk_space(candidates: Vec<Slot>, tls: Option<&Tls>) -> Option<MemberId> {
     for slot in candidates {
-        let report = async { probe(&slot.address.parse().ok()?, tls, PROBE_MAX).await };
+        let report = async { probe(&slot.address.parse().ok()?, tls, PROBE_TIMEOUT).await };
         if !report.await.is_some_and(|(status, _)| Condition::DiskFull.is_reported_by(&status)) {
             return Some(slot.member);
         }
@@ -121,7 +122,7 @@ impl Timer {
         self.wanted = if successor.is_some() { self.wanted.saturating_add(1) } else { 0 };
         self.pause = self.pause.saturating_sub(1);
         self.calm = if successor.is_none() && self.pause == 0 { self.calm + 1 } else { 0 };
-        if self.calm >= CALM_CHECKS {
+        if self.calm >= PAUSE_RESET_CHECKS {
             self.attempts = 0;
         }
 
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_difference_causes_no_hand_over_and_a_lasting_one_ever_fewer() {
+    fn a_brief_difference_causes_no_handover_and_a_lasting_one_backs_off() {
         assert_eq!(attempts(|check| !check.is_multiple_of(CHECKS_MIN)), [0; 0]);
         assert_eq!(attempts(|_| true), [5, 65, 185, 425, 905]);
         assert_eq!(
@@ -156,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn a_calm_hour_makes_the_pause_short_again() {
+    fn an_hour_without_a_successor_resets_the_backoff() {
         let mut timer = Timer::default();
         let successor = |check: u32| (!(200..4100).contains(&check)).then_some(MemberId(2));
         let attempts: Vec<_> = (1..4200).filter(|check| timer.on_check(successor(*check)).is_some()).collect();
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn two_members_that_prefer_each_other_hand_over_ever_more_rarely() {
+    fn two_members_that_prefer_each_other_hand_over_less_and_less_often() {
         let mut members = [Timer::default(), Timer::default()];
         let mut primary = 0;
         let mut hand_overs = 0;

@@ -24,7 +24,7 @@ pub(crate) async fn check_settings(node: &NodeSettings, admission: &Admission) -
 }
 
 async fn check_durability(node: &NodeSettings, previous: Option<Durability>) -> Result<(), StartError> {
-    let answers: FuturesUnordered<_> = others(node).map(|endpoint| mode_of_primary(node, endpoint)).collect();
+    let answers: FuturesUnordered<_> = others(node).map(|endpoint| primary_durability(node, endpoint)).collect();
     match answers.filter_map(std::future::ready).next().await {
         Some(mode) if !may_join(node.durability, previous, mode) => Err(StartError::Settings(format!(
             "this member's durability is {}, but the primary's is {mode}; set durability to {mode}. To change the \
@@ -61,7 +61,7 @@ fn others(node: &NodeSettings) -> impl Iterator<Item = &Endpoint> {
 }
 
 /// The mode of the active primary at this address, or of the one that the member there follows.
-async fn mode_of_primary(node: &NodeSettings, endpoint: &Endpoint) -> Option<Durability> {
+async fn primary_durability(node: &NodeSettings, endpoint: &Endpoint) -> Option<Durability> {
     let ask = async |endpoint: &Endpoint| {
         let (status, name) = probe(endpoint, node.tls.as_ref(), PROBE_MAX).await?;
         (status.serving && name == node.cluster).then_some(status)

@@ -3,7 +3,7 @@
 //! Why its size is bounded: the revoker and the retryer each make at most one call to a session at a time, and a call
 //! completes when it is fetched or [`CALL_TIMEOUT`] has passed.
 //!
-//! Here, a *call* is one batch of notices from the revoker or the retryer to one session. It is queued as a [`Letter`].
+//! Here, a *call* is one batch of notices from the revoker or the retryer to one session. It is queued as a [`QueuedCall`].
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -19,18 +19,18 @@ use crate::core::primary::{CALL_TIMEOUT, Questions};
 pub(crate) type Ended = Box<dyn FnOnce(bool) + Send>;
 
 /// Receives a message if the answer to a question is yes.
-type Asker = mpsc::Sender<()>;
+type AnswerSender = mpsc::Sender<()>;
 
 /// The calls queued for one connection.
 #[derive(Default)]
 pub(crate) struct Mailbox {
-    letters: Mutex<VecDeque<Letter>>,
+    letters: Mutex<VecDeque<QueuedCall>>,
     /// `None` until the client's first fetch, so that no try-acquire waits on a connection that never fetches.
-    questions: Mutex<Option<Questions<Asker>>>,
+    questions: Mutex<Option<Questions<AnswerSender>>>,
     arrived: Notify,
 }
 
-struct Letter {
+struct QueuedCall {
     notices: SessionNotices,
     posted: Instant,
     ended: Ended,
@@ -44,13 +44,13 @@ impl Mailbox {
         while let Some(late) = letters.pop_front_if(|letter| posted - letter.posted >= CALL_TIMEOUT) {
             (late.ended)(false);
         }
-        letters.push_back(Letter { notices, posted, ended });
+        letters.push_back(QueuedCall { notices, posted, ended });
         drop(letters);
         self.arrived.notify_one();
     }
 
     /// Asks the session whether it is using this lock in a mode that conflicts with this one.
-    pub(crate) fn ask(&self, session: SessionId, name: LockName, mode: Mode, asker: Asker) {
+    pub(crate) fn ask(&self, session: SessionId, name: LockName, mode: Mode, asker: AnswerSender) {
         if let Some(questions) = &mut *self.questions.lock() {
             questions.ask(session, name, mode, asker);
             self.arrived.notify_one();
@@ -89,7 +89,7 @@ impl Mailbox {
         let mut letters = self.letters.lock();
         let mut taken = Vec::new();
         let mut count = 0;
-        while let Some(Letter { notices, ended, .. }) = letters.pop_front_if(|_| count < NOTICES_MAX) {
+        while let Some(QueuedCall { notices, ended, .. }) = letters.pop_front_if(|_| count < NOTICES_MAX) {
             count += notices.notices.len();
             taken.push(notices);
             ended(true);

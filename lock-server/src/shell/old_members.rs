@@ -11,12 +11,12 @@ use tokio::sync::watch;
 use wire::Tls;
 
 use crate::core::restore::members;
-use crate::core::restore::other_clusters::{Activity, Advice, Answer, RunningMember, against_removal};
+use crate::core::restore::other_clusters::{Activity, Advice, Answer, RunningMember, removal_blocker};
 use crate::shell::application::Pulse;
 use crate::shell::probe::ask_all;
 
 /// Interval at which the awaited members are polled.
-const ASK_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The members of the old cluster whose absence pauses the wait after a restore. `Display` says what to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl fmt::Display for OldMembers {
 }
 
 /// The members cannot compare the states of two restores.
-const UNLESS_OLDER: &str =
+const OLDER_STATE_CAVEAT: &str =
     "(exception: if one restore printed a later time after 'the state is from', keep its cluster)";
 
 fn write_advice(f: &mut fmt::Formatter<'_>, RunningMember { address, advice }: &RunningMember) -> fmt::Result {
@@ -69,13 +69,13 @@ fn write_advice(f: &mut fmt::Formatter<'_>, RunningMember { address, advice }: &
             f,
             "A second restored cluster is waiting at {address}, and only one can remain, so keep this one (cluster \
              {kept}). If the other cluster is still waiting for members, stop all its members and restart them with \
-             empty data directories {UNLESS_OLDER}"
+             empty data directories {OLDER_STATE_CAVEAT}"
         ),
         Advice::KeepOtherRestore(kept) => write!(
             f,
             "A second restored cluster is waiting at {address}, and only one can remain, so keep that one (cluster \
              {kept}). If this cluster is still waiting for members, stop all its members and restart them with \
-             empty data directories {UNLESS_OLDER}"
+             empty data directories {OLDER_STATE_CAVEAT}"
         ),
         Advice::AwaitPrimary => write!(
             f,
@@ -131,7 +131,7 @@ impl OldMemberWatch {
         let addresses: Vec<_> = slots.filter_map(|slot| slot.address.parse().ok()).collect();
         let is_enough = |answer: &Answer| answer.cluster != view.cluster && answer.activity == Activity::Confirmed;
         let answers = ask_all(addresses, self.tls.as_ref(), is_enough).await;
-        let running = against_removal(view.cluster, &answers);
+        let running = removal_blocker(view.cluster, &answers);
         self.running.lock().clone_from(&running);
         Some(OldMembers { running, ..awaited })
     }
@@ -141,7 +141,7 @@ impl OldMemberWatch {
         let mut pulse = self.pulse.clone();
         while pulse.wait_for(|pulse| pulse.serving.is_some() && pulse.restore_wait.is_some()).await.is_ok() {
             self.ask().await;
-            tokio::time::sleep(ASK_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 }

@@ -51,17 +51,17 @@ impl<E> Clone for Outlet<E> {
 
 impl<E> Outlet<E> {
     /// Sends an event. If the queue is full, the event is lost and the thread is told so.
-    pub(crate) fn give(&self, event: E) {
+    pub(crate) fn send(&self, event: E) {
         if !self.enqueue(Some(event)) {
             self.shared.lost.store(true, Ordering::Release);
         }
     }
 
     /// Sends these items in events of limited size.
-    pub(crate) fn give_all<T>(&self, all: Vec<T>, event: impl Fn(Vec<T>) -> E) {
+    pub(crate) fn send_chunked<T>(&self, all: Vec<T>, event: impl Fn(Vec<T>) -> E) {
         let mut all = all.into_iter();
         while all.len() > 0 {
-            self.give(event(all.by_ref().take(EVENT_MAX_NOTICES).collect()));
+            self.send(event(all.by_ref().take(EVENT_MAX_NOTICES).collect()));
         }
     }
 
@@ -77,7 +77,7 @@ impl<E> Outlet<E> {
     }
 
     /// Sends an event. If the queue is full, the event is lost and the thread is not told.
-    pub(crate) fn nudge(&self, event: E) {
+    pub(crate) fn send_best_effort(&self, event: E) {
         self.enqueue(Some(event));
     }
 
@@ -118,7 +118,7 @@ impl<E> Inlet<E> {
     }
 
     /// Whether events were lost since the last call.
-    pub(crate) fn has_lost(&self) -> bool {
+    pub(crate) fn has_lost_events(&self) -> bool {
         self.shared.lost.swap(false, Ordering::AcqRel)
     }
 
@@ -135,13 +135,13 @@ mod tests {
     #[test]
     fn a_full_queue_drops_events_and_tells_the_thread_that_some_were_lost() {
         let (outlet, inlet) = outlet();
-        outlet.give_all((0..100).collect::<Vec<u8>>(), |some| some);
+        outlet.send_chunked((0..100).collect::<Vec<u8>>(), |some| some);
         assert_eq!(inlet.take(9).iter().map(Vec::len).collect::<Vec<_>>(), [64, 36]);
-        assert!(!inlet.has_lost());
-        outlet.give_all(vec![0; EVENT_MAX_NOTICES * EVENTS_MAX + 1], |some| some);
+        assert!(!inlet.has_lost_events());
+        outlet.send_chunked(vec![0; EVENT_MAX_NOTICES * EVENTS_MAX + 1], |some| some);
         assert_eq!(inlet.take(usize::MAX).concat().len(), EVENT_MAX_NOTICES * EVENTS_MAX);
-        assert!(inlet.has_lost() && !inlet.has_lost());
+        assert!(inlet.has_lost_events() && !inlet.has_lost_events());
         outlet.lose();
-        assert!(inlet.take(9).is_empty() && inlet.has_lost(), "the thread wakes up without an event");
+        assert!(inlet.take(9).is_empty() && inlet.has_lost_events(), "the thread wakes up without an event");
     }
 }

@@ -10,7 +10,7 @@ use lock_protocol::{
     MemberStatus, Refusal,
 };
 use rsm::ClusterId;
-use rsm_service::STUCK_WELCOME_MAX;
+use rsm_service::WELCOME_DELAY_MAX;
 use tarpc::context;
 use wire::{Connection, DialError, Endpoint, Expected, Hello, Role, Tls};
 
@@ -42,7 +42,7 @@ pub(crate) async fn ask_all(
 ///
 /// A member with a stuck replica thread only rejects after a while, so this is slow if a host is silent.
 pub(crate) async fn find_refusal(addresses: &[Endpoint], tls: Option<&Tls>) -> Option<(Endpoint, String)> {
-    let refusal_at = async |address: &Endpoint| match try_probe(address, tls, STUCK_WELCOME_MAX + PROBE_MAX).await {
+    let refusal_at = async |address: &Endpoint| match try_probe(address, tls, WELCOME_DELAY_MAX + PROBE_MAX).await {
         Err(DialError::Refused(reason)) => Some((address.clone(), reason)),
         _ => None,
     };

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use rsm::NodeSettings;
 
-use crate::core::restore::other_clusters::{Answer, Starter};
+use crate::core::restore::other_clusters::{Answer, StartingMember};
 use crate::shell::probe::ask_all;
 
 const FILE: &str = "replaced";
@@ -17,19 +17,19 @@ const FILE: &str = "replaced";
 /// Returns a one-line message for the operator if this member must not start because of another cluster.
 pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
     let dir = &node.data_dir;
-    if let Some(line) = recorded(dir) {
+    if let Some(line) = recorded_message(dir) {
         return Some(line);
     }
 
     // A member without a stored view does not belong to a cluster yet.
     let own = rsm::stored_view(dir)?;
     let configured = node.members.iter().map(|(member, endpoint, _)| (*member, endpoint.to_string())).collect();
-    let starter = Starter { member: node.member, name: &node.cluster, view: &own, configured };
+    let starter = StartingMember { member: node.member, name: &node.cluster, view: &own, configured };
     let addresses = starter.addresses().into_iter().filter_map(|address| address.parse().ok()).collect();
     // An ordinary restart does not wait for a host that is down to answer.
     let is_enough = |answer: &Answer| answer.serves_in(own.cluster);
     let answers = ask_all(addresses, node.tls.as_ref(), is_enough).await;
-    let other = starter.obstacle(&answers)?;
+    let other = starter.blocking_answer(&answers)?;
 
     // The record keeps this member stopped even if the other cluster does not answer at a later start.
     let finding = format!("cluster {} is active at {}", other.cluster, other.address);
@@ -39,7 +39,7 @@ pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
         tracing::error!(%error, "cannot record that another cluster has replaced this one; stop this member, because \
              it could otherwise grant the same locks as that cluster");
     }
-    if let Some(line) = recorded(dir) {
+    if let Some(line) = recorded_message(dir) {
         return Some(line);
     }
 
@@ -59,7 +59,7 @@ pub(crate) async fn other_cluster(node: &NodeSettings) -> Option<String> {
 
 /// Returns a one-line message for the operator if a restore must not continue the cluster in this directory.
 pub(crate) fn against_restore(dir: &Path) -> Option<String> {
-    let finding = finding(dir)?;
+    let finding = read_record(dir)?;
     Some(format!(
         "{} belongs to a cluster that another one has replaced ({finding}), so it lacks that cluster's marks and \
          reservations; restore from the other cluster's directory or backup file. If the other cluster was a \
@@ -77,8 +77,8 @@ fn record(dir: &Path, finding: &str) -> io::Result<()> {
 }
 
 /// The message for the operator if the directory has a record.
-fn recorded(dir: &Path) -> Option<String> {
-    let finding = finding(dir)?;
+fn recorded_message(dir: &Path) -> Option<String> {
+    let finding = read_record(dir)?;
     Some(format!(
         "this member stays stopped, because it detected another cluster that could grant the same locks \
          ({finding}). If a restore has replaced this member's cluster, stop this member and start it with an empty \
@@ -89,7 +89,7 @@ fn recorded(dir: &Path) -> Option<String> {
 }
 
 /// The text of the record, on one line. `None` if the directory has no record.
-fn finding(dir: &Path) -> Option<String> {
+fn read_record(dir: &Path) -> Option<String> {
     let path = dir.join(FILE);
     path.exists().then(|| fs::read_to_string(&path).unwrap_or_default().trim().replace('\n', " "))
 }

@@ -66,7 +66,7 @@ impl RevokerDuty {
     fn call(&mut self, call: Call) {
         let outlet = self.outlet.clone();
         let Call { session, number, notices } = call;
-        let ended = move |_| outlet.nudge(RevokerEvent::Ended(session, number));
+        let ended = move |_| outlet.send_best_effort(RevokerEvent::Ended(session, number));
         if !self.callbacks.notify(session, notices, ended) {
             self.core.not_connected(session);
         }

@@ -11,7 +11,7 @@ use tokio::sync::{Semaphore, watch};
 
 use crate::core::primary::{Retryer, Revoker};
 use crate::shell::address::warn_if_moved;
-use crate::shell::application::{LockApplication, Outlets, Pulse, raise_level};
+use crate::shell::application::{EffectSinks, LockApplication, Pulse, raise_level};
 use crate::shell::backup::Backups;
 use crate::shell::bindings::Bindings;
 use crate::shell::callbacks::Callbacks;
@@ -99,7 +99,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
     let application = LockApplication::new(
         table,
         bootstrap,
-        Outlets {
+        EffectSinks {
             pulse: pulse_sender,
             revoker: revoker.clone(),
             retryer: retryer.clone(),
@@ -164,7 +164,7 @@ pub(crate) async fn start(settings: MemberSettings, admission: Admission) -> Res
         member.spawn(ticker.run());
 
         let backups = Arc::new(Backups::new(handle.clone(), cluster.clone()));
-        member.spawn(backups.follow_age());
+        member.spawn(backups.track_age());
         // Sweeps free the locks of dead sessions.
         member.spawn(sweep(handle.clone(), pulse.clone()));
         member.spawn(Arc::clone(&history).keep_sampling(handle.clone()));

@@ -31,7 +31,7 @@ const TURNS: std::ops::RangeInclusive<u32> = 3..=16;
 /// Maximum number of keep-alives answered before yielding to other tasks. Each answer may be a write to a different
 /// connection, and thousands of them would delay the messages between members. With too few, the TLS handshakes in each
 /// turn would leave no time for a large cluster's keep-alives.
-const ANSWERS_AT_ONCE: usize = 256;
+const ANSWER_BATCH_MAX: usize = 256;
 
 /// A handshake that takes longer than this indicates a backlog. It is one tick with the default lease, and well above a
 /// distant client's round trip, so a steady stream of new connections does not stretch a dead holder's lease.
@@ -169,7 +169,7 @@ impl TickerTask {
                 Ok(reply) => {
                     let (renewals, op) = core().executed(&reply);
                     next = op;
-                    self.renewed(renewals).await;
+                    self.answer_renewals(renewals).await;
                 }
                 Err(rejection) => {
                     let refused = core().rejected(rejection);
@@ -181,7 +181,7 @@ impl TickerTask {
 
     /// Answers an executed tick's keep-alives, with their sessions' notices. This can take several visits to the
     /// replica thread, which does other work in between.
-    async fn renewed(&self, renewals: Renewals<Sender>) {
+    async fn answer_renewals(&self, renewals: Renewals<Sender>) {
         let sessions: Arc<[_]> = renewals.sessions().into();
         let mut notices = Vec::new();
         let mut versions = Vec::new();
@@ -216,10 +216,10 @@ impl TickerTask {
             .into_iter()
             .map(|((session, reply), answer)| ((session, reply), answer.map(|renewal| (renewal, version(session)))));
 
-        answer(answers.by_ref().take(ANSWERS_AT_ONCE));
+        answer(answers.by_ref().take(ANSWER_BATCH_MAX));
         while answers.len() > 0 {
             tokio::task::yield_now().await;
-            answer(answers.by_ref().take(ANSWERS_AT_ONCE));
+            answer(answers.by_ref().take(ANSWER_BATCH_MAX));
         }
     }
 }

@@ -79,7 +79,7 @@ fn each_alert_links_to_a_section_of_the_manual() {
 }
 
 #[test]
-fn the_queries_of_the_dashboard_are_valid_and_a_cluster_that_is_down_does_not_serve() {
+fn dashboard_queries_are_valid_and_show_a_down_cluster_as_not_serving() {
     let mut checks = Vec::new();
     for (title, expression) in queries() {
         let check = |time, samples| json!({ "expr": expression, "eval_time": time, "exp_samples": samples });

@@ -10,16 +10,16 @@ use crate::cluster::metrics::{get, sample, watched};
 use crate::cluster::{Client, DEADLINE, context, directory, lock_server, run, signal};
 
 /// Kills its process when the test ends.
-struct Running(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Running {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         drop(self.0.kill());
         drop(self.0.wait());
     }
 }
 
-impl Running {
+impl KillOnDrop {
     async fn exit_code(&mut self) -> Option<i32> {
         let begun = Instant::now();
         loop {
@@ -48,7 +48,7 @@ fn a_member_whose_stderr_is_full_serves_counts_dropped_lines_and_writes_its_last
         let (reader, writer) = full_pipe();
         let member =
             lock_server().args(cluster.arguments(1)).arg("--auto-init").env("RUST_LOG", "trace").stderr(writer).spawn();
-        let mut member = Running(member.expect("it starts"));
+        let mut member = KillOnDrop(member.expect("it starts"));
         let mut client = Client::open(&cluster, Duration::from_secs(3600)).await;
         while sample(&get(ports[0], "/metrics").await.1, "plumeria_log_lines_dropped_total") == Some(0.0) {
             // Each call logs a line, and these calls need no flush.
@@ -69,7 +69,7 @@ fn a_member_that_cannot_start_exits_although_its_stderr_is_full() {
         let (cluster, ports) = watched(1);
         let _in_use = std::net::TcpListener::bind(("127.0.0.1", ports[0])).expect("a free port");
         let (_reader, writer) = full_pipe();
-        let mut member = Running(
+        let mut member = KillOnDrop(
             lock_server().args(cluster.arguments(1)).arg("--auto-init").stderr(writer).spawn().expect("it starts"),
         );
         assert_eq!(member.exit_code().await, Some(1));

@@ -120,7 +120,7 @@ async fn stuck_member() -> Cluster {
 }
 
 #[test]
-fn a_stuck_member_closes_the_connection_of_a_client_that_gives_up_on_its_welcome() {
+fn a_stuck_member_closes_the_connection_when_a_client_stops_waiting_for_the_welcome() {
     run(async {
         let cluster = stuck_member().await;
         let mut socket = tokio::net::TcpStream::connect(cluster.endpoints[0].to_string()).await.expect("connected");
@@ -169,7 +169,7 @@ fn a_primary_that_was_replaced_while_it_was_stuck_attaches_no_session() {
 }
 
 #[test]
-fn a_backup_that_has_lost_its_primarys_connection_does_not_send_a_client_there() {
+fn a_backup_disconnected_from_its_primary_does_not_redirect_clients_to_it() {
     run(async {
         let (mut cluster, controls) = with_break_points().await;
         let primary = cluster.primary().await;

@@ -52,12 +52,12 @@ impl Hosts {
     }
 
     /// What the primary reports apart from being active.
-    async fn remarks(&self) -> String {
+    async fn primary_remarks(&self) -> String {
         self.cluster.status(self.cluster.primary().await).await.and_then(|status| status.waits_for).unwrap_or_default()
     }
 
-    async fn reports(&self, text: &str) {
-        while !self.remarks().await.contains(text) {
+    async fn wait_for_report(&self, text: &str) {
+        while !self.primary_remarks().await.contains(text) {
             tokio::time::sleep(POLL).await;
         }
     }
@@ -79,7 +79,7 @@ async fn begin_job(cluster: &Cluster, job: &str) -> Result<Marked, Refusal> {
 }
 
 #[test]
-fn a_cluster_that_was_prepared_earlier_has_greater_tokens_than_one_that_had_a_failover_since() {
+fn a_cluster_prepared_earlier_has_higher_tokens_than_one_that_has_since_failed_over() {
     run(async {
         let prepared = Cluster::start(1).await;
         let mut later = Client::open(&prepared, LEASE).await;
@@ -98,13 +98,13 @@ fn a_cluster_that_was_prepared_earlier_has_greater_tokens_than_one_that_had_a_fa
 }
 
 #[test]
-fn tokens_follow_a_step_of_the_majority_of_the_clocks_but_not_of_one() {
+fn tokens_follow_a_clock_jump_on_a_majority_but_not_on_one_member() {
     run(async {
         let hosts = Hosts::start().await;
         let mut client = Client::open(&hosts.cluster, LEASE).await;
         let backup = hosts.cluster.primary().await % 3 + 1;
         hosts.set_clock(backup, 3600);
-        hosts.reports(&format!("the clock of member {backup} is 3600 s ahead of")).await;
+        hosts.wait_for_report(&format!("the clock of member {backup} is 3600 s ahead of")).await;
         assert!(token(&client.acquire("a").await).0 < now_us() + SECOND_US);
 
         // This is how it looks to machines that resume from a memory snapshot.
@@ -120,7 +120,7 @@ fn tokens_follow_a_step_of_the_majority_of_the_clocks_but_not_of_one() {
 }
 
 #[test]
-fn a_primary_that_is_ten_minutes_behind_stops_no_job_names_itself_and_hands_over_once() {
+fn a_primary_ten_minutes_behind_blocks_no_job_reports_itself_and_hands_over_once() {
     run(async {
         let hosts = Hosts::start().await;
         let mut stepped = Vec::new();
@@ -130,7 +130,7 @@ fn a_primary_that_is_ten_minutes_behind_stops_no_job_names_itself_and_hands_over
             let wrong = hosts.cluster.primary().await;
             stepped.push(wrong);
             hosts.set_clock(wrong, -600);
-            hosts.reports(&format!("the clock of member {wrong} is 600 s behind")).await;
+            hosts.wait_for_report(&format!("the clock of member {wrong} is 600 s behind")).await;
             let begun = begin_job(&hosts.cluster, &format!("job-{}", stepped.len())).await;
             // A refusal because of the time is `Invalid`. Any others come from the handover.
             assert!(!matches!(begun, Err(Refusal::Invalid(_))), "{begun:?}");
@@ -139,7 +139,7 @@ fn a_primary_that_is_ten_minutes_behind_stops_no_job_names_itself_and_hands_over
             }
             hosts.set_clock(wrong, 0);
         };
-        hosts.reports(&format!("the clock of member {wrong} is 600 s behind the primary's")).await;
+        hosts.wait_for_report(&format!("the clock of member {wrong} is 600 s behind the primary's")).await;
         let port = hosts.ports[hosts.cluster.primary().await - 1];
         let metric = format!("plumeria_clock_difference_seconds{{member=\"{wrong}\"}}");
         wait_for(port, &metric, |seconds| (-600.0..-590.0).contains(&seconds)).await;
@@ -150,7 +150,7 @@ fn a_primary_that_is_ten_minutes_behind_stops_no_job_names_itself_and_hands_over
 }
 
 #[test]
-fn without_a_majority_that_agrees_the_primary_uses_its_own_clock_and_names_both_others() {
+fn when_no_majority_of_clocks_agrees_the_primary_uses_its_own_and_reports_the_other_two() {
     run(async {
         let hosts = Hosts::start().await;
         let primary = hosts.cluster.primary().await;
@@ -158,8 +158,8 @@ fn without_a_majority_that_agrees_the_primary_uses_its_own_clock_and_names_both_
         let further = (primary + 1) % 3 + 1;
         hosts.set_clock(ahead, -600);
         hosts.set_clock(further, -1200);
-        hosts.reports(&format!("member {ahead} is 600 s behind the primary's")).await;
-        hosts.reports(&format!("member {further} is 1200 s behind the primary's")).await;
+        hosts.wait_for_report(&format!("member {ahead} is 600 s behind the primary's")).await;
+        hosts.wait_for_report(&format!("member {further} is 1200 s behind the primary's")).await;
         assert_eq!(begin_job(&hosts.cluster, "job").await, Ok(Marked::Yours));
     });
 }

@@ -14,14 +14,14 @@ use crate::cluster::{
     Client, Cluster, damage, directory, free_ports, is_free, lock_server, output, run, signal, token,
 };
 use rustix::process::Signal;
-use test_cluster::secrets::{assert_refused_without, mistyped_paths, secrets};
+use test_cluster::secrets::{assert_rejected_without_leak, mistyped_paths, secrets};
 
 /// Returns the single error line of a process that exited with status 2.
-fn complaint(output: &Output) -> String {
-    complaint_with(2, output)
+fn usage_error(output: &Output) -> String {
+    error_with_status(2, output)
 }
 
-fn complaint_with(status: i32, output: &Output) -> String {
+fn error_with_status(status: i32, output: &Output) -> String {
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert_eq!(output.status.code(), Some(status), "{stderr}");
     assert!(output.stdout.is_empty());
@@ -30,12 +30,12 @@ fn complaint_with(status: i32, output: &Output) -> String {
     line.to_owned()
 }
 
-fn complaint_of(cluster: &Cluster, id: usize) -> String {
-    complaint(&lock_server().env("RUST_LOG", "off").args(cluster.arguments(id)).output().expect("it runs"))
+fn member_error(cluster: &Cluster, id: usize) -> String {
+    usage_error(&lock_server().env("RUST_LOG", "off").args(cluster.arguments(id)).output().expect("it runs"))
 }
 
 #[test]
-fn a_wrong_command_line_gives_one_line_and_status_2() {
+fn an_invalid_command_line_prints_one_line_and_exits_with_2() {
     let dir = directory();
     let at = dir.path().join("1").display().to_string();
     for (arguments, expected) in [
@@ -51,7 +51,7 @@ fn a_wrong_command_line_gives_one_line_and_status_2() {
         (&["--id", "1", "--cluster", "1=127.0.0.1:0", "--data-dir", "/dev/null/x"], "/dev/null/x"),
     ] {
         let output = output(arguments);
-        assert!(complaint(&output).contains(expected), "{output:?}");
+        assert!(usage_error(&output).contains(expected), "{output:?}");
     }
     assert!(!dir.path().join("1").exists(), "the directory was created");
 }
@@ -80,7 +80,7 @@ fn a_file_alone_configures_a_member_and_check_config_describes_it() {
 
     std::fs::write(&file, text.replace("log-mib", "lunch")).expect("written");
     for arguments in [["check-config", &file], ["--config", &file]] {
-        let line = complaint(&output(&arguments));
+        let line = usage_error(&output(&arguments));
         assert!(
             ["plumeria.toml:4: unknown setting `lunch`", "`data-dir`", "`no-bootstrap`", "correct this line"]
                 .iter()
@@ -103,7 +103,7 @@ fn an_error_repeats_a_mistyped_path_but_no_secret() {
     };
     for secret in secrets() {
         let check = |setting: &str, output: std::io::Result<Output>| {
-            assert_refused_without(&secret, setting, &output.expect("it runs"));
+            assert_rejected_without_leak(&secret, setting, &output.expect("it runs"));
         };
         for key in ["tls-cert", "id", "cluster", "listen", "durability", "otlp-endpoint", "log-mib", "tokens"] {
             let name = format!("LOCK_SERVER_{}", key.to_uppercase().replace('-', "_"));
@@ -112,7 +112,7 @@ fn an_error_repeats_a_mistyped_path_but_no_secret() {
         }
         if secret.contains("MIG") {
             let output = check_config("").env("LOCK_SERVER_NAME", &secret).output().expect("it runs");
-            assert!(complaint(&output).ends_with("looks like a secret key; choose a short name"), "{output:?}");
+            assert!(usage_error(&output).ends_with("looks like a secret key; choose a short name"), "{output:?}");
         }
         check("a line of the file", check_config(&secret).output());
         for flag in ["--config", "--id", "--cluster"] {
@@ -121,10 +121,10 @@ fn an_error_repeats_a_mistyped_path_but_no_secret() {
         check("a command", lock_server().arg(&secret).output());
     }
     let token = "marmalade on toast";
-    assert_refused_without(token, "the token", &output(&["dev", "--web-token", token]));
+    assert_rejected_without_leak(token, "the token", &output(&["dev", "--web-token", token]));
     for path in mistyped_paths() {
         let output = check_config(&format!("tls-cert = '{path}'")).output().expect("it runs");
-        assert!(complaint(&output).contains(&format!("{path}: No such file")), "{output:?}");
+        assert!(usage_error(&output).contains(&format!("{path}: No such file")), "{output:?}");
     }
 }
 
@@ -153,14 +153,14 @@ fn an_empty_variable_counts_as_unset_and_a_flag_takes_precedence() {
         let variable = format!("LOCK_SERVER_{name}");
         let arguments = if **name == "CONFIG" { vec!["--id", "1"] } else { vec!["check-config", &file] };
         let checked = lock_server().env(&variable, wrong).args(arguments).output().expect("it runs");
-        let line = complaint(&checked);
+        let line = usage_error(&checked);
         assert!(line.contains(&format!("environment variable {variable}: ")), "{line}");
     }
     let checked = lock_server().env("LOCK_SERVER_CONFIG", wrong).args(["check-config", &file]).output();
     assert!(checked.expect("it runs").status.success());
     let flags = ["--id", id, "--cluster", list, "--data-dir", "/dev/null/x"];
     let started = lock_server().env("LOCK_SERVER_ID", wrong).env("LOCK_SERVER_DATA_DIR", wrong).args(flags).output();
-    assert!(complaint(&started.expect("it runs")).contains("/dev/null/x"));
+    assert!(usage_error(&started.expect("it runs")).contains("/dev/null/x"));
 }
 
 #[test]
@@ -178,25 +178,25 @@ fn check_config_refuses_a_prefix_with_a_star() {
     std::fs::write(dir.path().join("plumeria.toml"), text).expect("written");
     assert!(check("backup/").status.success());
     for prefix in ["backup/*", "*", "a/*/b"] {
-        let line = complaint(&check(prefix));
+        let line = usage_error(&check(prefix));
         assert!(line.contains("access.toml: rule 1: ") && line.contains("must not contain '*'"), "{line}");
     }
 }
 
 #[test]
-fn a_data_directory_that_exists_is_used_whatever_its_name_is() {
+fn an_existing_data_directory_is_used_regardless_of_its_name() {
     let dir = directory();
     let data = dir.path().join("$NAME of \u{201c}data\u{201d} ");
     let file = dir.path().join("plumeria.toml").display().to_string();
     let text = format!("id = 1\ncluster = \"1=127.0.0.1:1\"\ndata-dir = '{}'\n", data.display());
     std::fs::write(&file, text).expect("written");
-    assert!(complaint(&output(&["check-config", &file])).contains("variables are not expanded"));
+    assert!(usage_error(&output(&["check-config", &file])).contains("variables are not expanded"));
     std::fs::create_dir(&data).expect("created");
     assert!(output(&["check-config", &file]).status.success());
 }
 
 #[test]
-fn output_to_a_closed_pipe_is_no_error_and_lost_output_is_one() {
+fn writing_to_a_closed_pipe_is_not_an_error_but_losing_output_is() {
     let cluster = Cluster::stopped(1);
     let [_, id, _, list, _, data_dir, ..] = &cluster.arguments(1)[..] else { panic!("other arguments") };
     let file = cluster.dir.path().join("plumeria.toml").display().to_string();
@@ -218,7 +218,7 @@ fn output_to_a_closed_pipe_is_no_error_and_lost_output_is_one() {
 }
 
 /// Runs the binary after this shell command.
-fn after(setup: &str, arguments: &[String]) -> Command {
+fn with_shell_setup(setup: &str, arguments: &[String]) -> Command {
     let mut shell = Command::new("sh");
     shell.arg("-c").arg(format!("{setup}; exec \"$@\"")).arg("sh").arg(env!("CARGO_BIN_EXE_lock-server"));
     shell.args(arguments).env("LOCK_SERVER_AUTO_INIT", "true");
@@ -229,7 +229,8 @@ fn after(setup: &str, arguments: &[String]) -> Command {
 fn only_the_owner_can_read_a_new_store() {
     run(async {
         let cluster = Cluster::stopped(1);
-        let mut member = after("umask 0", &cluster.arguments(1)).stderr(Stdio::null()).spawn().expect("it starts");
+        let mut member =
+            with_shell_setup("umask 0", &cluster.arguments(1)).stderr(Stdio::null()).spawn().expect("it starts");
         cluster.primary().await;
         let mode = |path: &Path| std::fs::metadata(path).expect("it exists").permissions().mode() & 0o777;
         let dir = cluster.data_dir(1);
@@ -260,12 +261,12 @@ fn an_existing_directory_that_all_users_can_read_gives_a_warning() {
 }
 
 #[test]
-fn a_port_in_use_gives_one_line_and_status_1_and_creates_no_store() {
+fn a_port_in_use_prints_one_line_exits_with_1_and_creates_no_store() {
     let mut cluster = Cluster::stopped(1);
     let held = TcpListener::bind(cluster.endpoints[0].to_string()).expect("bound");
     let port = held.local_addr().expect("an address").port();
     let ended = lock_server().env("RUST_LOG", "off").args(cluster.arguments(1)).output().expect("it runs");
-    assert!(complaint_with(1, &ended).contains("is in use; stop the process that uses it"));
+    assert!(error_with_status(1, &ended).contains("is in use; stop the process that uses it"));
     assert!(!cluster.data_dir(1).exists());
     drop(held);
     let deadline = Instant::now() + crate::cluster::DEADLINE;
@@ -283,7 +284,9 @@ fn each_command_rejects_a_huge_unrelated_file_without_reading_it() {
     let rejection = |arguments: &str| {
         let script = format!(r#"ulimit -v 2000000; exec "$0" {arguments}"#);
         let program = env!("CARGO_BIN_EXE_lock-server");
-        complaint(&Command::new("sh").args(["-c", &script, program]).current_dir(dir.path()).output().expect("it runs"))
+        usage_error(
+            &Command::new("sh").args(["-c", &script, program]).current_dir(dir.path()).output().expect("it runs"),
+        )
     };
     let setup = "setup locks --cluster 1=127.0.0.1:7101";
     let made = lock_server().args(setup.split(' ')).current_dir(dir.path()).output().expect("it runs");
@@ -323,14 +326,14 @@ fn a_member_that_is_waiting_to_start_survives_a_reload() {
 }
 
 #[test]
-fn a_store_that_cannot_be_used_gives_one_line() {
+fn an_unusable_store_gives_a_one_line_error() {
     run(async {
         let mut cluster = Cluster::start(1).await;
         let mut client = Client::open(&cluster, Duration::from_secs(60)).await;
         token(&client.acquire("a-name-to-find").await);
         let listen = format!("127.0.0.1:{}", free_ports(1)[0]);
         cluster.extra[0] = vec!["--listen".into(), listen];
-        let line = complaint_of(&cluster, 1);
+        let line = member_error(&cluster, 1);
         assert!(line.contains("in use by process") && line.contains("stop that process first"), "{line}");
 
         cluster.terminate(1);
@@ -338,17 +341,17 @@ fn a_store_that_cannot_be_used_gives_one_line() {
         let dir = cluster.data_dir(1);
         let other =
             output(&["--id", "2", "--cluster", &format!("2={endpoint}"), "--data-dir", &dir.display().to_string()]);
-        let line = complaint(&other);
+        let line = usage_error(&other);
         assert!(line.contains("belongs to member 1, not 2"), "{line}");
 
         assert!(damage(&dir, b"a-name-to-find") > 0);
-        let line = complaint_of(&cluster, 1);
+        let line = member_error(&cluster, 1);
         assert!(line.contains("is damaged") && line.contains("move the directory away"), "{line}");
     });
 }
 
 #[test]
-fn dev_ends_with_the_status_of_its_command_although_the_caller_ignores_sigchld() {
+fn dev_exits_with_its_commands_status_even_if_the_caller_ignores_sigchld() {
     let dir = directory();
     let program = lock_server();
     let mut shell = Command::new("sh");
@@ -358,7 +361,7 @@ fn dev_ends_with_the_status_of_its_command_although_the_caller_ignores_sigchld()
 }
 
 #[test]
-fn dev_ends_with_the_status_of_its_command() {
+fn dev_exits_with_its_commands_status() {
     let dir = directory();
     let script = "test -n \"$LOCK_ENDPOINTS\" && echo \"$LOCK_ENDPOINTS\" && exit 7";
     let mut dev = lock_server();
@@ -373,7 +376,7 @@ fn dev_ends_with_the_status_of_its_command() {
 }
 
 #[test]
-fn sigterm_to_dev_ends_the_programs_of_its_command_and_waits_for_their_cleanup() {
+fn sigterm_to_dev_stops_its_commands_processes_and_waits_for_their_cleanup() {
     let dir = directory();
     let program = "trap 'sleep 0.5; echo cleaned; exit' TERM; echo $$; for n in $(seq 100); do sleep 0.1; done";
     let mut dev = lock_server();
@@ -426,7 +429,7 @@ fn dev_prints_instructions_reports_a_death_and_stops_on_a_signal() {
 }
 
 #[test]
-fn the_members_end_when_dev_is_killed() {
+fn the_members_exit_when_dev_is_killed() {
     let dir = directory();
     let mut dev = lock_server();
     let mut dev = dev
@@ -451,11 +454,11 @@ fn the_members_end_when_dev_is_killed() {
 }
 
 #[test]
-fn dev_on_a_port_in_use_gives_one_line() {
+fn dev_on_a_port_in_use_gives_a_one_line_error() {
     let port = free_ports(1)[0];
     let _held = TcpListener::bind(("127.0.0.1", port)).expect("bound");
     let output = output(&["dev", "--replicas", "1", "--base-port", &port.to_string()]);
-    assert!(complaint(&output).contains(&format!("port {port} is in use")), "{output:?}");
+    assert!(usage_error(&output).contains(&format!("port {port} is in use")), "{output:?}");
 }
 
 #[test]
@@ -513,9 +516,9 @@ fn check_config_warns_of_each_directory_that_the_member_cannot_write() {
 }
 
 #[test]
-fn a_bootstrap_code_without_quotes_is_refused_with_the_remedy_and_not_repeated() {
+fn an_unquoted_bootstrap_code_is_rejected_with_a_hint_and_not_echoed() {
     for code in ["1234567890123456", "12345678901234e5"] {
-        let line = complaint(&check_settings(&format!("bootstrap-code = {code}")));
+        let line = usage_error(&check_settings(&format!("bootstrap-code = {code}")));
         assert!(line.contains("toml:4: put the bootstrap code in quotes") && !line.contains("2345678"), "{line}");
     }
 }
@@ -533,11 +536,11 @@ fn a_file_from_a_template_is_accepted_with_quotes_and_capitals() {
 }
 
 #[test]
-fn auto_init_is_refused_beside_a_setting_that_restricts_the_creation_of_a_cluster() {
+fn auto_init_is_rejected_together_with_a_setting_that_restricts_cluster_creation() {
     for (setting, name) in
         [("no-bootstrap = true", "no-bootstrap"), ("bootstrap-code = '0123456789abcdef'", "bootstrap-code")]
     {
-        let line = complaint(&check_settings(&format!("data-dir = '/'\nauto-init = true\n{setting}")));
+        let line = usage_error(&check_settings(&format!("data-dir = '/'\nauto-init = true\n{setting}")));
         assert!(line.contains("auto-init") && line.contains(name) && line.contains("remove one of them"), "{line}");
     }
 }

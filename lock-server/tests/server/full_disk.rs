@@ -49,17 +49,17 @@ fn a_preferred_member_with_a_full_disk_is_skipped_until_it_has_room() {
         while !cluster.logged(2).contains("no room for a snapshot") {
             tokio::time::sleep(POLL).await;
         }
-        let line = hand_over_of_member_1(&mut cluster, "2,3").await;
+        let line = member_1_handover_log(&mut cluster, "2,3").await;
         assert!(line.contains("successor=3"), "{line}");
 
         fs::remove_file(filler).expect("removed");
-        let line = hand_over_of_member_1(&mut cluster, "2").await;
+        let line = member_1_handover_log(&mut cluster, "2").await;
         assert!(line.contains("successor=2"), "{line}");
     });
 }
 
 /// Restarts member 1 with these preferred primaries, promotes it, and returns the log line for its handover.
-async fn hand_over_of_member_1(cluster: &mut Cluster, preferred: &str) -> String {
+async fn member_1_handover_log(cluster: &mut Cluster, preferred: &str) -> String {
     cluster.terminate(1);
     fs::remove_file(cluster.log(1)).expect("removed");
     cluster.extra[0] = vec![format!("--preferred-primaries={preferred}")];

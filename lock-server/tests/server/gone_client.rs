@@ -43,14 +43,14 @@ fn c2_the_primary_executes_releases_that_arrived_before_the_connection_closed() 
         assert_eq!(next.attach(&cluster.endpoints[0]).await, Ok(true));
         for lock in (0..LOCKS).map(|lock| lock.to_string()) {
             if next.acquire(&lock).await == lock_protocol::Outcome::Queued {
-                next.hears_grant(&lock).await;
+                next.wait_for_grant(&lock).await;
             }
         }
     });
 }
 
 #[test]
-fn the_calls_that_wait_end_with_the_input_of_their_connection() {
+fn waiting_calls_end_when_their_connections_input_closes() {
     run(async {
         let cluster = Cluster::start(1).await;
         cluster.primary().await;

@@ -31,14 +31,14 @@ async fn client_connection(cluster: &Cluster) -> Connection {
 }
 
 /// Waits until the peer has closed the connection.
-async fn closed(connection: &mut (impl AsyncReadExt + Unpin)) {
+async fn wait_until_closed(connection: &mut (impl AsyncReadExt + Unpin)) {
     let mut rest = Vec::new();
     // A reset closes the connection too.
     drop(tokio::time::timeout(DEADLINE, connection.read_to_end(&mut rest)).await.expect("closed in time"));
 }
 
 /// Acquires and releases some locks with another client.
-async fn is_served(client: &mut Client, round: usize) {
+async fn assert_served(client: &mut Client, round: usize) {
     for lock in 0..10 {
         let name = format!("served/{round}/{lock}");
         let began = Instant::now();
@@ -48,7 +48,7 @@ async fn is_served(client: &mut Client, round: usize) {
     }
 }
 
-fn turned_away(reason: &str) -> String {
+fn rejection_metric(reason: &str) -> String {
     format!("plumeria_connections_refused_total{{reason=\"{reason}\"}}")
 }
 
@@ -66,22 +66,22 @@ fn garbage_and_frames_above_the_limit_end_the_connection_and_are_counted() {
             let mut connection = plain(&cluster).await;
             // The member may close the connection during this write.
             drop(connection.write_all(garbage).await);
-            closed(&mut connection).await;
+            wait_until_closed(&mut connection).await;
             before += 1.0;
-            is_served(&mut other, round).await;
+            assert_served(&mut other, round).await;
         }
-        wait_for(ports[0], &turned_away("malformed"), |count| count == before).await;
+        wait_for(ports[0], &rejection_metric("malformed"), |count| count == before).await;
         let too_large = u32::try_from(MAX_FRAME_BYTES + 1).expect("it is small").to_be_bytes();
         let no_call = [&8u32.to_be_bytes()[..], &[0xff; 8]].concat();
         for (round, garbage) in [&too_large[..], &u32::MAX.to_be_bytes(), &no_call].into_iter().enumerate() {
             let mut connection = client_connection(&cluster).await;
             connection.write_all(garbage).await.expect("it is open");
             connection.flush().await.expect("it is open");
-            closed(&mut connection).await;
+            wait_until_closed(&mut connection).await;
             before += 1.0;
-            is_served(&mut other, 10 + round).await;
+            assert_served(&mut other, 10 + round).await;
         }
-        wait_for(ports[0], &turned_away("malformed"), |count| count == before).await;
+        wait_for(ports[0], &rejection_metric("malformed"), |count| count == before).await;
         // A client that disconnects in the middle of a frame has not sent anything invalid.
         let mut connection = client_connection(&cluster).await;
         connection.write_all(&no_call[..6]).await.expect("it is open");
@@ -90,11 +90,11 @@ fn garbage_and_frames_above_the_limit_end_the_connection_and_are_counted() {
         let mut hasty = wire::transport::<Response<LockServiceResponse>, _>(client_connection(&cluster).await);
         let message = LockServiceRequest::Status {};
         hasty.send(ClientMessage::Request(Request { context: context(), id: 0, message })).await.expect("it is open");
-        is_served(&mut other, 20).await;
+        assert_served(&mut other, 20).await;
         drop(hasty);
         wait_for(ports[0], "plumeria_connections{peer=\"client\"}", |count| count == 1.0).await;
-        is_served(&mut other, 21).await;
-        wait_for(ports[0], &turned_away("malformed"), |count| count == before).await;
+        assert_served(&mut other, 21).await;
+        wait_for(ports[0], &rejection_metric("malformed"), |count| count == before).await;
     });
 }
 
@@ -109,14 +109,14 @@ fn a_hello_that_arrives_byte_by_byte_is_refused() {
         // The first bytes of every hello, one at a time.
         while slow.write_all(&b"PLUM"[sent % 4..][..1]).await.is_ok() && slow.writable().await.is_ok() {
             sent += 1;
-            is_served(&mut other, sent).await;
+            assert_served(&mut other, sent).await;
             if sent == 4 {
-                closed(&mut slow).await;
+                wait_until_closed(&mut slow).await;
                 break;
             }
         }
         assert!(began.elapsed() < DEADLINE);
-        wait_for(ports[0], &turned_away("silent"), |count| count >= 1.0).await;
+        wait_for(ports[0], &rejection_metric("silent"), |count| count >= 1.0).await;
     });
 }
 
@@ -141,8 +141,8 @@ fn a_client_that_never_reads_its_answers_is_disconnected_and_counted() {
                 _ => break,
             }
         }
-        is_served(&mut other, 0).await;
-        wait_for(ports[0], &turned_away("not_reading"), |count| count == 1.0).await;
-        is_served(&mut other, 1).await;
+        assert_served(&mut other, 0).await;
+        wait_for(ports[0], &rejection_metric("not_reading"), |count| count == 1.0).await;
+        assert_served(&mut other, 1).await;
     });
 }

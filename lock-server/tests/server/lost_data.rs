@@ -18,19 +18,19 @@ async fn grant(cluster: &Cluster, lock: &str) -> FencingToken {
     token(&Client::open(cluster, Duration::from_secs(60)).await.acquire(lock).await)
 }
 
-async fn reports(cluster: &Cluster, id: usize, text: &str) {
+async fn wait_for_report(cluster: &Cluster, id: usize, text: &str) {
     while !cluster.status(id).await.and_then(|status| status.waits_for).is_some_and(|line| line.contains(text)) {
         tokio::time::sleep(POLL).await;
     }
 }
 
-const FORBIDDING: &str = "--no-bootstrap --auto-init=false";
+const NO_BOOTSTRAP_FLAGS: &str = "--no-bootstrap --auto-init=false";
 
 fn spawn_with(cluster: &mut Cluster, id: usize, flags: &str) {
     cluster.spawn_with(id, &[cluster.arguments(id), flags.split(' ').map(str::to_owned).collect()].concat());
 }
 
-fn lose(cluster: &mut Cluster, id: usize) {
+fn lose_data(cluster: &mut Cluster, id: usize) {
     cluster.kill(id);
     std::fs::remove_dir_all(cluster.data_dir(id)).expect("removed");
 }
@@ -58,18 +58,18 @@ async fn server_after(cluster: &Cluster, command: Vec<u8>) -> Server {
 }
 
 #[test]
-fn after_the_loss_of_all_data_no_bootstrap_waits_and_a_new_cluster_has_greater_tokens() {
+fn after_total_data_loss_no_bootstrap_waits_and_a_new_cluster_has_higher_tokens() {
     run(async {
         let mut cluster = Cluster::start(3).await;
         let before = grant(&cluster, "a").await;
         for forbidding in [1, 3] {
             for id in 1..=3 {
-                lose(&mut cluster, id);
+                lose_data(&mut cluster, id);
             }
             for id in 1..=3 {
-                spawn_with(&mut cluster, id, if id == forbidding { FORBIDDING } else { "--auto-init" });
+                spawn_with(&mut cluster, id, if id == forbidding { NO_BOOTSTRAP_FLAGS } else { "--auto-init" });
             }
-            reports(&cluster, forbidding, "no-bootstrap prevents creating a cluster").await;
+            wait_for_report(&cluster, forbidding, "no-bootstrap prevents creating a cluster").await;
             // A bootstrap needs only a few messages from here.
             for id in (1..=3).cycle().take(30) {
                 assert!(cluster.status(id).await.is_none_or(|status| status.view.is_none()));
@@ -80,8 +80,8 @@ fn after_the_loss_of_all_data_no_bootstrap_waits_and_a_new_cluster_has_greater_t
         cluster.spawn(3);
         assert!(grant(&cluster, "a").await > before);
 
-        lose(&mut cluster, 3);
-        spawn_with(&mut cluster, 3, FORBIDDING);
+        lose_data(&mut cluster, 3);
+        spawn_with(&mut cluster, 3, NO_BOOTSTRAP_FLAGS);
         while !cluster.status(3).await.is_some_and(|status| status.serving) {
             tokio::time::sleep(POLL).await;
         }
@@ -101,7 +101,7 @@ fn a_cluster_with_counter_tokens_keeps_them_after_a_start_without_the_setting() 
 }
 
 #[test]
-fn after_a_return_to_an_older_copy_tokens_rise_and_the_member_with_the_lost_entries_says_so() {
+fn after_a_rollback_to_an_older_copy_tokens_rise_and_the_member_reports_the_lost_entries() {
     run(async {
         let (mut cluster, saved, lost) = loop {
             let mut cluster = Cluster::start(3).await;
@@ -126,14 +126,14 @@ fn after_a_return_to_an_older_copy_tokens_rise_and_the_member_with_the_lost_entr
             }
         };
         cluster.kill(1);
-        lose(&mut cluster, 2);
+        lose_data(&mut cluster, 2);
         copy(&saved, &cluster.data_dir(2));
         for id in 2..=3 {
             cluster.spawn(id);
         }
         assert!(grant(&cluster, "a").await > lost);
         cluster.spawn(1);
-        reports(&cluster, 1, "committed entries are lost").await;
+        wait_for_report(&cluster, 1, "committed entries are lost").await;
     });
 }
 
@@ -153,7 +153,7 @@ fn a_member_that_stops_for_lost_entries_keeps_them_when_it_is_restarted() {
         cluster.kill(absent);
         grant(&cluster, "lost-lock").await;
         signal(cluster.pid(keeper), Signal::STOP);
-        lose(&mut cluster, copied);
+        lose_data(&mut cluster, copied);
         copy(&saved, &cluster.data_dir(copied));
         for id in [copied, absent] {
             cluster.spawn(id);
@@ -176,7 +176,7 @@ fn a_member_that_stops_for_lost_entries_keeps_them_when_it_is_restarted() {
 }
 
 #[test]
-fn a_member_stops_at_an_op_of_a_later_version_and_again_after_each_start() {
+fn a_member_stops_at_an_op_from_a_newer_version_and_again_after_each_restart() {
     run(async {
         for command in [vec![1, 99], vec![2, 99], vec![3, 0]] {
             let cluster = Cluster::stopped(1);
@@ -206,7 +206,7 @@ fn a_restore_begins_above_the_tokens_of_an_old_store_whose_clock_was_ahead() {
         let restored = output(&restore.chain(arguments.iter().map(String::as_str)).collect::<Vec<_>>());
         assert!(restored.status.success(), "{restored:?}");
         assert!(String::from_utf8_lossy(&restored.stderr).contains("ahead of this host's clock"), "{restored:?}");
-        spawn_with(&mut new, 1, FORBIDDING);
+        spawn_with(&mut new, 1, NO_BOOTSTRAP_FLAGS);
         assert!(grant(&new, "a").await.0 > YEAR_2100_US + 1_000_000_000, "room for the grants that it missed");
     });
 }

@@ -24,7 +24,11 @@ pub(crate) async fn change(cluster: &Cluster, change: MemberChange) -> Result<u6
 }
 
 /// Waits until a member's status satisfies the predicate.
-pub(crate) async fn status_with(cluster: &Cluster, id: usize, what: impl Fn(&MemberStatus) -> bool) -> MemberStatus {
+pub(crate) async fn wait_for_status(
+    cluster: &Cluster,
+    id: usize,
+    what: impl Fn(&MemberStatus) -> bool,
+) -> MemberStatus {
     let started = Instant::now();
     loop {
         match cluster.status(id).await {
@@ -39,7 +43,7 @@ pub(crate) fn in_sync(members: &[u64]) -> impl Fn(&MemberStatus) -> bool {
     move |status| status.serving && status.view.as_ref().is_some_and(|view| view.in_sync == members)
 }
 
-async fn ended(cluster: &mut Cluster, id: usize) -> ExitStatus {
+async fn wait_for_exit(cluster: &mut Cluster, id: usize) -> ExitStatus {
     let started = Instant::now();
     loop {
         if let Some(status) = cluster.has_ended(id) {
@@ -72,15 +76,15 @@ fn members_are_added_removed_and_replaced_while_a_lock_is_held() {
         let listed = cluster.status(primary).await.and_then(|status| status.view).expect("it answers");
         assert_eq!(listed.members[3].role, Role::Learner);
         cluster.spawn(4);
-        status_with(&cluster, 4, in_sync(&[1, 2, 3, 4])).await;
+        wait_for_status(&cluster, 4, in_sync(&[1, 2, 3, 4])).await;
 
         // Not the primary, which would hand over first.
         let removed = (1..=3).find(|id| *id != primary).expect("there are three");
         change(&cluster, MemberChange::Remove { member: removed as u64 }).await.expect("it is removed");
-        assert_eq!(ended(&mut cluster, removed).await.code(), Some(2), "systemd must not restart it");
+        assert_eq!(wait_for_exit(&mut cluster, removed).await.code(), Some(2), "systemd must not restart it");
         assert!(cluster.logged(removed).contains(&format!("{removed} cannot continue")));
         cluster.spawn(removed);
-        assert_eq!(ended(&mut cluster, removed).await.code(), Some(2), "it ends at each start");
+        assert_eq!(wait_for_exit(&mut cluster, removed).await.code(), Some(2), "it ends at each start");
 
         let replaced = (1..=3).find(|id| ![primary, removed].contains(id)).expect("there are three");
         cluster.kill(replaced);
@@ -90,7 +94,7 @@ fn members_are_added_removed_and_replaced_while_a_lock_is_held() {
         cluster.spawn(replaced);
         let mut left = [primary as u64, replaced as u64, 4];
         left.sort_unstable();
-        status_with(&cluster, replaced, in_sync(&left)).await;
+        wait_for_status(&cluster, replaced, in_sync(&left)).await;
         assert!(token(&holder.acquire("orders/2").await) > held, "the session is still open");
     });
 }
@@ -105,7 +109,7 @@ fn promoting_a_member_keeps_held_locks() {
         for wished in (1..=3).filter(|id| *id != before) {
             let promote = MemberChange::Promote { member: wished as u64 };
             let view = change(&cluster, promote.clone()).await.expect("it is in sync");
-            status_with(&cluster, wished, |status| status.serving && status.role == Role::Primary).await;
+            wait_for_status(&cluster, wished, |status| status.serving && status.role == Role::Primary).await;
             assert_eq!(change(&cluster, promote).await, Ok(view), "it is primary already");
         }
         let refused = change(&cluster, MemberChange::Promote { member: 9 }).await.expect_err("it does not exist");
@@ -115,12 +119,12 @@ fn promoting_a_member_keeps_held_locks() {
 }
 
 #[test]
-fn a_member_restarted_at_another_address_logs_one_line_that_names_members_replace() {
+fn a_member_restarted_at_another_address_logs_one_line_suggesting_members_replace() {
     run(async {
         let mut cluster = Cluster::start(3).await;
         let primary = cluster.primary().await;
         let moved = (1..=3).find(|id| *id != primary).expect("there are three");
-        status_with(&cluster, moved, in_sync(&[1, 2, 3])).await;
+        wait_for_status(&cluster, moved, in_sync(&[1, 2, 3])).await;
         assert!(cluster.terminate(moved).success());
         let old = cluster.endpoints[moved - 1].to_string();
         let new = format!("127.0.0.1:{}", free_ports(1)[0]);
@@ -139,7 +143,7 @@ fn a_member_restarted_at_another_address_logs_one_line_that_names_members_replac
 }
 
 #[test]
-fn a_successor_with_the_old_list_has_the_new_address_and_the_replaced_member_stops_when_it_returns() {
+fn a_successor_with_the_old_list_uses_the_new_address_and_the_replaced_member_stops_on_return() {
     run(async {
         // The fourth process is the successor of member 3.
         let mut cluster = Cluster::stopped(4);
@@ -147,7 +151,7 @@ fn a_successor_with_the_old_list_has_the_new_address_and_the_replaced_member_sto
         for id in 1..=3 {
             cluster.spawn(id);
         }
-        status_with(&cluster, 3, |status| status.applied_op > 0).await;
+        wait_for_status(&cluster, 3, |status| status.applied_op > 0).await;
         cluster.kill(3);
         let new = cluster.endpoints[3].to_string();
         let replace = MemberChange::Replace { member: 3, address: new.clone() };
@@ -156,11 +160,11 @@ fn a_successor_with_the_old_list_has_the_new_address_and_the_replaced_member_sto
         let [old_dir, new_dir] = [3, 4].map(|id| cluster.data_dir(id).display().to_string());
         let arguments = cluster.arguments(3).into_iter().map(|argument| argument.replace(&old_dir, &new_dir));
         cluster.spawn_with(4, &arguments.chain([format!("--listen={new}")]).collect::<Vec<_>>());
-        let view = status_with(&cluster, 4, in_sync(&[1, 2, 3])).await.view.expect("a view");
+        let view = wait_for_status(&cluster, 4, in_sync(&[1, 2, 3])).await.view.expect("a view");
         assert_eq!(view.members[2].address, new);
 
         cluster.spawn(3);
-        assert_eq!(ended(&mut cluster, 3).await.code(), Some(2));
+        assert_eq!(wait_for_exit(&mut cluster, 3).await.code(), Some(2));
         assert!(cluster.logged(3).contains("it was replaced"));
         let log = cluster.logged(4);
         assert!(log.contains(&format!("put 3={new} in")) && !log.contains("members replace"), "{log}");
@@ -180,12 +184,12 @@ fn an_empty_member_joins_with_another_durability_only_if_the_operator_names_the_
             if id == 3 {
                 cluster.primary().await;
                 cluster.spawn(id);
-                assert_eq!(ended(&mut cluster, id).await.code(), Some(2));
+                assert_eq!(wait_for_exit(&mut cluster, id).await.code(), Some(2));
                 assert!(cluster.logged(id).contains("the primary's is nvm") && !cluster.data_dir(id).exists());
             }
             cluster.extra[id - 1].push("--previous-durability=nvm".into());
             cluster.spawn(id);
-            status_with(&cluster, id, |status| status.role != Role::Unlisted && in_sync(&[1, 2, 3])(status)).await;
+            wait_for_status(&cluster, id, |status| status.role != Role::Unlisted && in_sync(&[1, 2, 3])(status)).await;
         }
         assert_eq!(holder.release("a", held).await, lock_protocol::Outcome::Released { requeued: None });
     });

@@ -30,14 +30,14 @@ async fn start(count: usize, flags: &[&str]) -> (Secured, Vec<u16>, Client) {
     }
     let secured = Secured::start(cluster);
     for port in &ports {
-        ready(*port).await;
+        wait_until_ready(*port).await;
     }
     let client = secured.connect(secured.issue(TEAM)).await;
     (secured, ports, client)
 }
 
 /// Waits until the member is ready. Returns every metrics page up to the first complete one after that.
-async fn ready(port: u16) -> Vec<String> {
+async fn wait_until_ready(port: u16) -> Vec<String> {
     let mut pages = Vec::<String>::new();
     let is_ready = |page: &String| sample(page, "plumeria_ready") == Some(1.0) && page.contains("plumeria_marks ");
     let collect = async {
@@ -51,7 +51,7 @@ async fn ready(port: u16) -> Vec<String> {
 }
 
 /// Runs a job that fails, in a session that stays open.
-async fn fail(client: &Client, nonce: u128, job: &str) {
+async fn run_failing_job(client: &Client, nonce: u128, job: &str) {
     let session = client.open(nonce).await;
     let Ok(Outcome::Granted { token, .. }) = client.acquire(session, 1, job).await else { panic!("{job} is free") };
     fail_run(&client.service, session, job, token).await;
@@ -68,7 +68,7 @@ async fn fail_run(service: &LockServiceClient, session: SessionId, job: &str, to
 }
 
 #[test]
-fn an_emptied_rules_file_and_half_a_certificate_raise_their_gauges_and_lock_no_client_out() {
+fn an_empty_rules_file_and_a_partial_certificate_raise_their_gauges_but_lock_no_client_out() {
     run(async {
         let (secured, ports, _) = start(1, &[]).await;
         let files =
@@ -98,8 +98,8 @@ fn the_metrics_name_failed_jobs_and_full_quotas_up_to_their_bound() {
     run(async {
         for (names, first, latest, identity) in [(1, r#"team/\"a"#, "team/b", TEAM), (0, "", "", "")] {
             let (_secured, ports, client) = start(1, &[SHOW_TEAM, &format!("--metrics-names={names}")]).await;
-            fail(&client, 1, "team/\"a").await;
-            fail(&client, 2, "team/b").await;
+            run_failing_job(&client, 1, "team/\"a").await;
+            run_failing_job(&client, 2, "team/b").await;
             let open = Open { nonce: 3, lease_ms: 60_000, identity: ClientIdentity::default() };
             call(client.service.open(context(), open)).await.expect("an answer").expect_err("the quota is full");
             for series in [
@@ -125,8 +125,8 @@ fn with_tls_the_metrics_report_every_problem_but_show_only_names_with_a_configur
             (&["--metrics-prefixes=*"], "team/alice@example.org", "team/public/report", TEAM),
         ] {
             let (_secured, ports, client) = start(1, flags).await;
-            fail(&client, 1, "team/alice@example.org").await;
-            fail(&client, 2, "team/public/report").await;
+            run_failing_job(&client, 1, "team/alice@example.org").await;
+            run_failing_job(&client, 2, "team/public/report").await;
             let open = Open { nonce: 3, lease_ms: 60_000, identity: ClientIdentity::default() };
             call(client.service.open(context(), open)).await.expect("an answer").expect_err("the quota is full");
             wait_for(ports[0], r#"plumeria_jobs{state="failed"}"#, |count| count == 2.0).await;
@@ -169,11 +169,13 @@ fn a_restarted_primary_or_backup_counts_only_new_events() {
             let id = client.member % count + 1;
             let port = ports[id - 1];
             let failures = "plumeria_runs_failed_total";
-            fail(&client, 1, "team/old").await;
+            run_failing_job(&client, 1, "team/old").await;
             wait_for(port, "plumeria_marks", |marks| marks == 1.0).await;
             secured.cluster.kill(id);
             secured.cluster.spawn(id);
-            assert!(ready(port).await.iter().all(|page| sample(page, failures).is_none_or(|count| count == 0.0)));
+            assert!(
+                wait_until_ready(port).await.iter().all(|page| sample(page, failures).is_none_or(|count| count == 0.0))
+            );
             let client = secured.connect(secured.issue(TEAM)).await;
             // A backup starts counting shortly after it is ready.
             for nonce in 2.. {
@@ -186,7 +188,7 @@ fn a_restarted_primary_or_backup_counts_only_new_events() {
                     break;
                 }
             }
-            fail(&client, 5000, "team/new").await;
+            run_failing_job(&client, 5000, "team/new").await;
             wait_for(port, r#"plumeria_job_fault_age_seconds{name="team/new",fault="failed"}"#, |_| true).await;
             wait_for(port, failures, |count| count == 1.0).await;
             assert!(!get(port, "/metrics").await.1.contains(r#"name="team/old",fault"#));
@@ -212,7 +214,7 @@ fn a_paused_single_member_reports_the_outage_of_its_idle_cluster_even_without_a_
 }
 
 #[test]
-fn a_client_with_rights_for_one_prefix_lists_only_the_sessions_of_its_identity() {
+fn a_client_with_permissions_for_one_prefix_lists_only_its_own_identitys_sessions() {
     run(async {
         let (secured, _, client) = start(1, &[]).await;
         secured.connect(secured.issue("other")).await.open(1).await;

@@ -17,7 +17,7 @@ fn collector(statuses: &'static [&'static str]) -> (String, Receiver<Vec<u8>>) {
         let last = statuses.last().into_iter().cycle();
         for (stream, status) in listener.incoming().zip(statuses.iter().chain(last)) {
             // An incomplete request is not an export.
-            if let Ok(body) = stream.and_then(|stream| take(stream, status))
+            if let Ok(body) = stream.and_then(|stream| handle_export(stream, status))
                 && sender.send(body).is_err()
             {
                 return;
@@ -28,7 +28,7 @@ fn collector(statuses: &'static [&'static str]) -> (String, Receiver<Vec<u8>>) {
 }
 
 /// Reads one span export and responds to it.
-fn take(stream: TcpStream, status: &str) -> std::io::Result<Vec<u8>> {
+fn handle_export(stream: TcpStream, status: &str) -> std::io::Result<Vec<u8>> {
     let mut reader = BufReader::new(stream);
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -126,7 +126,7 @@ fn has(attributes: &[(String, String)], key: &str, value: &str) -> bool {
 }
 
 /// Starts a member that exports its spans immediately.
-async fn exporting(address: &str, variables: &[(&str, &str)]) -> Cluster {
+async fn start_exporting_member(address: &str, variables: &[(&str, &str)]) -> Cluster {
     let mut cluster = Cluster::stopped(1);
     cluster.environment.extend(variables.iter().map(|(name, value)| (name.to_string(), value.to_string())));
     cluster.extra[0].extend(["--otlp-endpoint".into(), format!("http://{address}")]);
@@ -140,7 +140,7 @@ async fn exporting(address: &str, variables: &[(&str, &str)]) -> Cluster {
 fn a_request_arrives_at_the_collector_as_a_span() {
     run(async {
         let (address, bodies) = collector(&["200 OK"]);
-        let cluster = exporting(&address, &[]).await;
+        let cluster = start_exporting_member(&address, &[]).await;
         let mut client = Client::open(&cluster, Duration::from_secs(60)).await;
         client.acquire("orders/1").await;
         let session = client.session.to_string();
@@ -165,13 +165,13 @@ fn a_request_arrives_at_the_collector_as_a_span() {
 }
 
 #[test]
-fn variables_name_the_service_in_the_order_of_the_specification() {
+fn service_name_variables_follow_the_specified_precedence() {
     run(async {
         let attributes = ("OTEL_RESOURCE_ATTRIBUTES", "service.name=b,service.instance.id=db-1");
         for (name, expected) in [("a", "a"), ("", "b")] {
             let (address, bodies) = collector(&["200 OK"]);
             let variables = [("OTEL_SERVICE_NAME", name), attributes, ("OTEL_TRACES_SAMPLER", "ALWAYS_ON")];
-            let _cluster = exporting(&address, &variables).await;
+            let _cluster = start_exporting_member(&address, &variables).await;
             let (_, _, resource) = spans(&bodies.recv_timeout(DEADLINE).expect("an export")).remove(0);
             assert!(has(&resource, "service.name", expected), "{resource:?}");
             assert!(has(&resource, "service.instance.id", "db-1"), "{resource:?}");
@@ -183,7 +183,7 @@ fn variables_name_the_service_in_the_order_of_the_specification() {
 fn locks_are_served_while_the_collector_refuses_spans_or_is_down() {
     run(async {
         let (address, bodies) = collector(&["503 Service Unavailable"]);
-        let cluster = exporting(&address, &[]).await;
+        let cluster = start_exporting_member(&address, &[]).await;
         let mut client = Client::open(&cluster, Duration::from_secs(60)).await;
         client.acquire("orders/1").await;
         bodies.recv_timeout(DEADLINE).expect("an export");
@@ -198,7 +198,7 @@ fn locks_are_served_while_the_collector_refuses_spans_or_is_down() {
 fn a_busy_collector_gets_the_same_spans_again() {
     run(async {
         let (address, bodies) = collector(&["503 Service Unavailable", "200 OK"]);
-        let _cluster = exporting(&address, &[]).await;
+        let _cluster = start_exporting_member(&address, &[]).await;
         let first = bodies.recv_timeout(DEADLINE).expect("an export");
         let second = bodies.recv_timeout(DEADLINE).expect("another export");
         assert!(first == second, "the refused spans are lost");
@@ -206,11 +206,11 @@ fn a_busy_collector_gets_the_same_spans_again() {
 }
 
 #[test]
-fn a_busy_collector_gets_the_pause_that_it_asks_for() {
+fn the_exporter_waits_as_long_as_a_busy_collector_asks() {
     run(async {
         let (address, bodies) = collector(&["429 Too Many Requests\r\nRetry-After: 6", "200 OK"]);
         let began = Instant::now();
-        let _cluster = exporting(&address, &[]).await;
+        let _cluster = start_exporting_member(&address, &[]).await;
         bodies.recv_timeout(DEADLINE).expect("an export");
         bodies.recv_timeout(DEADLINE).expect("another export");
         assert!(began.elapsed() >= Duration::from_secs(6));
@@ -218,7 +218,7 @@ fn a_busy_collector_gets_the_pause_that_it_asks_for() {
 }
 
 #[test]
-fn a_collector_that_only_a_variable_names_is_reported() {
+fn a_collector_configured_only_by_a_variable_is_reported() {
     run(async {
         let mut cluster = Cluster::stopped(1);
         cluster.environment.push(("OTEL_EXPORTER_OTLP_ENDPOINT".into(), collector(&["200 OK"]).0));
@@ -230,22 +230,22 @@ fn a_collector_that_only_a_variable_names_is_reported() {
 }
 
 #[test]
-fn a_collector_on_one_address_of_its_name_gets_spans() {
+fn a_collector_listening_on_only_one_of_its_names_addresses_gets_spans() {
     run(async {
         let (address, bodies) = collector(&["200 OK"]);
         let port = address.rsplit(':').next().expect("a port");
         // localhost may resolve to ::1 first, where nothing is listening.
-        let _cluster = exporting(&format!("localhost:{port}"), &[]).await;
+        let _cluster = start_exporting_member(&format!("localhost:{port}"), &[]).await;
         bodies.recv_timeout(DEADLINE).expect("an export");
     });
 }
 
 #[test]
-fn compression_is_a_variable_and_an_empty_one_does_no_harm() {
+fn compression_is_set_by_a_variable_and_an_empty_value_is_harmless() {
     run(async {
         for value in ["gzip", "", "none"] {
             let (address, bodies) = collector(&["200 OK"]);
-            let _cluster = exporting(&address, &[("OTEL_EXPORTER_OTLP_COMPRESSION", value)]).await;
+            let _cluster = start_exporting_member(&address, &[("OTEL_EXPORTER_OTLP_COMPRESSION", value)]).await;
             let body = bodies.recv_timeout(DEADLINE).expect("an export");
             assert!(body.starts_with(&[0x1f, 0x8b]), "not gzip with '{value}'");
         }
@@ -253,10 +253,10 @@ fn compression_is_a_variable_and_an_empty_one_does_no_harm() {
 }
 
 #[test]
-fn a_queue_for_spans_that_does_not_fit_into_memory_is_reported_and_the_member_serves() {
+fn a_span_queue_too_large_for_memory_is_reported_and_the_member_still_serves() {
     run(async {
         let (address, bodies) = collector(&["200 OK"]);
-        let cluster = exporting(&address, &[("OTEL_BSP_MAX_QUEUE_SIZE", "99999999999999")]).await;
+        let cluster = start_exporting_member(&address, &[("OTEL_BSP_MAX_QUEUE_SIZE", "99999999999999")]).await;
         bodies.recv_timeout(DEADLINE).expect("an export");
         let log = cluster.logged(1);
         assert!(log.contains("ignoring OTEL_BSP_MAX_QUEUE_SIZE="), "{log}");
@@ -264,12 +264,12 @@ fn a_queue_for_spans_that_does_not_fit_into_memory_is_reported_and_the_member_se
 }
 
 #[test]
-fn wrong_variables_for_spans_and_logs_are_reported_and_the_member_serves() {
+fn invalid_span_and_log_variables_are_reported_and_the_member_still_serves() {
     run(async {
         let (address, _bodies) = collector(&["200 OK"]);
         let variables =
             [("OTEL_TRACES_SAMPLER", "traceidratio"), ("OTEL_TRACES_SAMPLER_ARG", "1%"), ("RUST_LOG", "info;x")];
-        let cluster = exporting(&address, &variables).await;
+        let cluster = start_exporting_member(&address, &variables).await;
         let log = cluster.logged(1);
         for expected in [
             "ignoring OTEL_TRACES_SAMPLER_ARG='1%': it must be a number from 0 to 1",

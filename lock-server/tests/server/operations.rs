@@ -26,7 +26,7 @@ async fn wait_for_status(port: u16, path: &str, status: &str) -> String {
 }
 
 #[test]
-fn a_pause_shows_in_the_metric_of_the_election_timeout_and_in_the_log() {
+fn a_pause_shows_up_in_the_election_timeout_metric_and_the_log() {
     run(async {
         let (mut cluster, ports) = watched(3);
         // An empty variable selects the default filter.
@@ -57,7 +57,7 @@ fn metrics_count_waits_grants_and_revokes() {
         let mut waiter = Client::open(&cluster, lease).await;
         let held = token(&holder.acquire("a").await);
         waiter.acquire("a").await;
-        holder.hears_revoke("a", held).await;
+        holder.wait_for_revoke("a", held).await;
         for (name, expected) in [
             ("plumeria_sessions", 2.0),
             ("plumeria_locks", 1.0),
@@ -126,7 +126,7 @@ fn metrics_show_the_role_the_view_and_the_lag_of_each_member() {
 }
 
 #[test]
-fn the_guide_lists_exactly_the_metrics_of_the_page() {
+fn the_guide_lists_exactly_the_exported_metrics() {
     let guide = include_str!("../../../docs/reference/metrics.md");
     let in_guide: Vec<(String, String, String)> = guide
         .lines()
@@ -181,7 +181,7 @@ fn a_member_without_a_majority_is_alive_but_not_ready() {
 }
 
 #[test]
-fn wrong_and_silent_requests_for_metrics_do_not_disturb_the_member() {
+fn invalid_and_stalled_metrics_requests_do_not_disturb_the_member() {
     run(async {
         let (cluster, ports) = started(1).await;
         for (request, expected) in [
@@ -233,7 +233,7 @@ fn reports(manager: &UnixDatagram, expected: impl Fn(&str) -> bool) -> Vec<Strin
 }
 
 /// Acts as a cluster's service manager, with a watchdog.
-fn manage(cluster: &mut Cluster) -> UnixDatagram {
+fn fake_service_manager(cluster: &mut Cluster) -> UnixDatagram {
     let name = format!("plumeria-test-{}", cluster.endpoints[0]);
     let address = SocketAddr::from_abstract_name(&name).expect("a name");
     let manager = UnixDatagram::bind_addr(&address).expect("bound");
@@ -245,7 +245,7 @@ fn manage(cluster: &mut Cluster) -> UnixDatagram {
 #[test]
 fn a_member_that_waits_for_an_operator_lets_the_boot_continue_and_feeds_the_watchdog() {
     let mut cluster = Cluster::stopped(1);
-    let manager = manage(&mut cluster);
+    let manager = fake_service_manager(&mut cluster);
     let record = cluster.data_dir(1).join("replaced");
     std::fs::create_dir_all(cluster.data_dir(1)).expect("created");
     std::fs::write(&record, "").expect("written");
@@ -265,7 +265,7 @@ fn a_member_that_waits_for_an_operator_lets_the_boot_continue_and_feeds_the_watc
 #[test]
 fn the_service_manager_gets_a_report_of_each_change() {
     let mut cluster = Cluster::stopped(1);
-    let manager = manage(&mut cluster);
+    let manager = fake_service_manager(&mut cluster);
     cluster.spawn(1);
 
     assert_eq!(reports(&manager, |said| said == "READY=1").len(), 1, "READY=1 is not the first report");

@@ -33,7 +33,7 @@ fn head_requests_on_one_connection_are_answered_like_get_without_a_body() {
 }
 
 #[test]
-fn a_client_of_http_1_0_that_closes_its_side_first_gets_its_answer() {
+fn an_http_1_0_client_that_half_closes_still_gets_its_response() {
     run(async {
         let (_cluster, ports) = started(1).await;
         let mut connection = TcpStream::connect(("127.0.0.1", ports[0])).await.expect("connected");

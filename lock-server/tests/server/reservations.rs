@@ -18,7 +18,7 @@ const RULES: &str = "rule = [
 ]";
 
 #[test]
-fn a_reservation_needs_its_right_and_its_quota_and_belongs_to_its_identity() {
+fn a_reservation_needs_permission_and_quota_and_belongs_to_its_identity() {
     run(async {
         let (secured, port) = start(RULES);
         let session = secured.connect(secured.issue("shop")).await.open(1).await;
@@ -57,7 +57,7 @@ fn a_reservation_needs_its_right_and_its_quota_and_belongs_to_its_identity() {
 }
 
 #[test]
-fn under_the_built_in_rules_a_take_over_never_replaces_a_reservation_that_another_identity_has_just_made() {
+fn built_in_rules_never_let_a_take_over_replace_another_identitys_new_reservation() {
     run(async {
         let secured = Secured::start(Cluster::stopped(1));
         let ask = async |client: &Client, call| match secured.auxiliary(client, AuxiliaryCall::Reservation(call)).await

@@ -87,7 +87,7 @@ fn restore_elsewhere(flags: &[&str]) -> Result<String, String> {
     restore(&Cluster::stopped(1), 1, flags)
 }
 
-fn old(cluster: &Cluster, id: usize) -> String {
+fn old_data_dir_flag(cluster: &Cluster, id: usize) -> String {
     format!("--old-data-dir={}", cluster.data_dir(id).display())
 }
 
@@ -101,7 +101,7 @@ fn remove_files(dir: &Path) {
 }
 
 #[track_caller]
-fn assert_says(text: &str, expected: &[&str]) {
+fn assert_contains_all(text: &str, expected: &[&str]) {
     assert!(expected.iter().all(|part| text.contains(part)), "wanted: {expected:?}\n{text}");
 }
 
@@ -113,12 +113,15 @@ fn l24_the_survivor_adds_the_mark_and_the_lease_that_the_backup_lacks_and_is_not
         let (_, file) = backup(&cluster, cluster.primary().await).await;
         try_job(&cluster, "monthly").await;
         catch_up(&cluster, 2).await;
-        assert_says(&restore_elsewhere(&[&old(&cluster, 2)]).expect_err("it runs"), &["is in use"]);
+        assert_contains_all(
+            &restore_elsewhere(&[&old_data_dir_flag(&cluster, 2)]).expect_err("it runs"),
+            &["is in use"],
+        );
         stop_with_survivor(&mut cluster, 2);
         let before = files(&cluster.data_dir(2));
         let from = format!("restored from {}\n", cluster.data_dir(2).display());
-        for sources in [&[&*old(&cluster, 2)][..], &[&file, &old(&cluster, 2)]] {
-            assert_says(
+        for sources in [&[&*old_data_dir_flag(&cluster, 2)][..], &[&file, &old_data_dir_flag(&cluster, 2)]] {
+            assert_contains_all(
                 &restore_elsewhere(sources).expect("restored"),
                 &[&from, "restored: 2;", "waiting period of 5 min\nthat is longer than --max-lease"],
             );
@@ -145,15 +148,15 @@ fn a_survivor_becomes_the_new_cluster_in_its_own_directory_and_the_others_join()
         }
         cluster.kill(1);
         cluster.terminate(2);
-        assert_says(
-            &restore(&cluster, 1, &[&old(&cluster, 1), &timer]).expect_err("the wrong host"),
+        assert_contains_all(
+            &restore(&cluster, 1, &[&old_data_dir_flag(&cluster, 1), &timer]).expect_err("the wrong host"),
             &["has no state"],
         );
-        assert_says(&restore(&cluster, 2, &[]).expect_err("it has data"), &["add --old-data-dir"]);
+        assert_contains_all(&restore(&cluster, 2, &[]).expect_err("it has data"), &["add --old-data-dir"]);
         fs::remove_dir_all(cluster.data_dir(1)).expect("removed");
 
         let survived = files(&cluster.data_dir(2));
-        let text = restore(&cluster, 2, &[&old(&cluster, 2)]).expect("restored");
+        let text = restore(&cluster, 2, &[&old_data_dir_flag(&cluster, 2)]).expect("restored");
         let aside = text.lines().find_map(|line| line.strip_prefix("the old files are now in ")).expect("a line");
         (1..=3).for_each(|id| cluster.spawn(id));
         let is_whole = |view: lock_protocol::ViewSummary| view.in_sync.len() == 3;
@@ -176,12 +179,12 @@ async fn restored_on(hosts: &[usize]) -> Cluster {
     }
     (1..=3).for_each(|id| cluster.kill(id));
     for id in hosts {
-        restore(&cluster, *id, &[&old(&cluster, *id)]).expect("restored");
+        restore(&cluster, *id, &[&old_data_dir_flag(&cluster, *id)]).expect("restored");
     }
     cluster
 }
 
-async fn until_serving(cluster: &Cluster, id: usize) {
+async fn wait_until_serving(cluster: &Cluster, id: usize) {
     while cluster.status(id).await.is_none_or(|status| !status.serving) {
         tokio::time::sleep(POLL).await;
     }
@@ -191,21 +194,21 @@ async fn until_serving(cluster: &Cluster, id: usize) {
 async fn start_unseen(cluster: &mut Cluster, running: usize, ids: &[usize]) {
     signal(cluster.pid(running), Signal::STOP);
     ids.iter().for_each(|id| cluster.spawn(*id));
-    until_serving(cluster, ids[0]).await;
+    wait_until_serving(cluster, ids[0]).await;
     signal(cluster.pid(running), Signal::CONT);
 }
 
 /// Checks that a primary refuses sessions with this text for several ticks, although it gets keep-alives.
 async fn assert_waits(cluster: &Cluster, id: usize, expected: &str) {
     for _ in 0..25 {
-        until_serving(cluster, id).await;
+        wait_until_serving(cluster, id).await;
         let service = dial(&cluster.endpoints[id - 1]).await.expect("it listens");
         let keep_alive = KeepAlive { session: SessionId(1), stamp: 1, floor: RequestNumber(0) };
         drop(call(renew(&service, keep_alive)).await);
         let open = Open { nonce: 1, lease_ms: 1000, identity: ClientIdentity::default() };
         let refusal = call(service.open(context(), open)).await.expect("an answer").expect_err("no session");
         if refusal != Refusal::ViewChanging {
-            assert_says(&refusal.to_string(), &[expected]);
+            assert_contains_all(&refusal.to_string(), &[expected]);
         }
         tokio::time::sleep(10 * POLL).await;
     }
@@ -221,10 +224,10 @@ fn a_restored_cluster_opens_no_session_while_the_old_members_can_have_a_majority
     run(async {
         let mut cluster = restored_on(&[1]).await;
         cluster.spawn(1);
-        until_serving(&cluster, 1).await;
+        wait_until_serving(&cluster, 1).await;
         start_unseen(&mut cluster, 1, &[2, 3]).await;
         assert_waits(&cluster, 1, "waiting for members 2, 3").await;
-        until_serving(&cluster, 2).await;
+        wait_until_serving(&cluster, 2).await;
         [2, 3].into_iter().for_each(|id| cluster.kill(id));
         start_empty(&mut cluster, 2);
         assert!(!job(&cluster, "a").await.1);
@@ -244,14 +247,14 @@ fn a_restore_with_an_outdated_list_waits_for_a_majority_of_the_stored_members_to
             cluster.terminate(1);
             (2..=stored).for_each(|id| cluster.kill(id));
             cluster.endpoints = all[..configured].to_vec();
-            let text = restore(&cluster, 1, &[&old(&cluster, 1)]).expect("restored");
+            let text = restore(&cluster, 1, &[&old_data_dir_flag(&cluster, 1)]).expect("restored");
             fs::remove_dir_all(cluster.data_dir(2)).expect("removed");
             [1].iter().chain(early).for_each(|id| cluster.spawn(*id));
             while cluster.status(1).await.and_then(|it| it.view).is_none_or(|it| it.in_sync.len() <= early.len()) {
                 tokio::time::sleep(POLL).await;
             }
             assert_waits(&cluster, cluster.primary().await, &format!("waiting for members {awaited}")).await;
-            assert_says(&text, &["configured members: 1=", "stored members: 1=", "when 3 of the 5 members"]);
+            assert_contains_all(&text, &["configured members: 1=", "stored members: 1=", "when 3 of the 5 members"]);
             start_empty(&mut cluster, 3);
             assert!(!job(&cluster, "a").await.1);
         }
@@ -263,8 +266,8 @@ fn a_restore_onto_other_addresses_neither_lists_nor_awaits_the_stored_members() 
     run(async {
         let original = restored_on(&[]).await;
         let mut copy = Cluster::stopped(1);
-        let text = restore(&copy, 1, &[&old(&original, 1)]).expect("restored");
-        assert_says(&text, &[&original.endpoints[2].to_string(), "stored members must never start again"]);
+        let text = restore(&copy, 1, &[&old_data_dir_flag(&original, 1)]).expect("restored");
+        assert_contains_all(&text, &[&original.endpoints[2].to_string(), "stored members must never start again"]);
         copy.spawn(1);
         assert!(!job(&copy, "a").await.1);
         assert_eq!(copy.status(1).await.and_then(|status| status.view).expect("a view").members.len(), 1);
@@ -279,7 +282,7 @@ fn a_restore_warns_of_a_backup_that_does_not_show_the_members() {
         let (_, file) = backup(&cluster, 1).await;
         for flags in [&[file.as_str()][..], &[&file, "--no-add-members"]] {
             let text = restore_elsewhere(flags).expect("restored");
-            assert_says(&text, &["stored members: unknown", "last member list is unknown"]);
+            assert_contains_all(&text, &["stored members: unknown", "last member list is unknown"]);
         }
     });
 }
@@ -289,7 +292,7 @@ fn of_two_restores_only_the_one_that_the_third_member_joins_opens_sessions() {
     run(async {
         let mut cluster = restored_on(&[1, 2]).await;
         cluster.spawn(1);
-        until_serving(&cluster, 1).await;
+        wait_until_serving(&cluster, 1).await;
         start_empty(&mut cluster, 3);
         job(&cluster, "b").await;
         signal(cluster.pid(3), Signal::STOP);
@@ -300,20 +303,20 @@ fn of_two_restores_only_the_one_that_the_third_member_joins_opens_sessions() {
 }
 
 #[test]
-fn two_restores_that_stand_still_name_the_same_one_to_keep() {
+fn two_paused_restores_agree_on_which_one_to_keep() {
     run(async {
         let mut cluster = restored_on(&[1, 2]).await;
         let mut restores = Vec::new();
         for id in [1, 2] {
             cluster.spawn(id);
-            until_serving(&cluster, id).await;
+            wait_until_serving(&cluster, id).await;
             restores.push((rsm::ClusterId(cluster.status(id).await.expect("it answers").cluster), id));
         }
         restores.sort();
         let (lowest, kept) = restores[0];
         let (_, emptied) = restores[1];
-        until_reported(&cluster, kept, &format!("keep this one (cluster {lowest})")).await;
-        until_reported(&cluster, emptied, &format!("keep that one (cluster {lowest})")).await;
+        wait_until_reported(&cluster, kept, &format!("keep this one (cluster {lowest})")).await;
+        wait_until_reported(&cluster, emptied, &format!("keep that one (cluster {lowest})")).await;
         cluster.kill(emptied);
         start_empty(&mut cluster, emptied);
         assert!(!job(&cluster, "a").await.1);
@@ -321,7 +324,7 @@ fn two_restores_that_stand_still_name_the_same_one_to_keep() {
 }
 
 #[test]
-fn a_restore_beside_the_serving_cluster_is_refused_and_creates_no_store() {
+fn a_restore_while_the_cluster_is_serving_is_rejected_and_creates_no_store() {
     run(async {
         // A single member has no failover, during which the restore would find no serving cluster.
         let serving = Cluster::start(1).await;
@@ -332,14 +335,14 @@ fn a_restore_beside_the_serving_cluster_is_refused_and_creates_no_store() {
         let mut new = Cluster::stopped(3);
         new.endpoints[0] = serving.endpoints[0].clone();
         for flags in [&[files[0].as_str()][..], &[&files[0], "--name=other"], &[&files[1]], &[]] {
-            assert_says(&restore(&new, 3, flags).expect_err("it serves"), &["start this member empty"]);
+            assert_contains_all(&restore(&new, 3, flags).expect_err("it serves"), &["start this member empty"]);
             assert!(!new.data_dir(3).exists(), "{flags:?} has created a store");
         }
     });
 }
 
 /// Waits until a member's status has this text, and returns all of it.
-async fn until_reported(cluster: &Cluster, id: usize, expected: &str) -> String {
+async fn wait_until_reported(cluster: &Cluster, id: usize, expected: &str) -> String {
     loop {
         match cluster.status(id).await.and_then(|status| status.waits_for) {
             Some(line) if line.contains(expected) => return line,
@@ -367,19 +370,19 @@ async fn is_kept_out(cluster: &mut Cluster, id: usize) -> bool {
 }
 
 #[test]
-fn a_restore_that_stands_still_keeps_no_member_out_and_removes_none_that_runs() {
+fn a_paused_restore_keeps_no_member_out_and_removes_no_running_member() {
     run(async {
         let mut cluster = restored_on(&[3]).await;
         cluster.spawn(3);
-        until_reported(&cluster, 3, "'lockctl members remove 1 2 --data-destroyed'").await;
+        wait_until_reported(&cluster, 3, "'lockctl members remove 1 2 --data-destroyed'").await;
         for (id, advice) in [(1, "belongs to another cluster"), (2, "keep that one")] {
             assert!(!is_kept_out(&mut cluster, id).await, "member {id}");
-            let line = until_reported(&cluster, 3, advice).await;
+            let line = wait_until_reported(&cluster, 3, advice).await;
             assert!(!line.contains("remove"), "{line}");
             let replace = MemberChange::Replace { member: 1, address: "unix:/nowhere".into() };
             for refused in [MemberChange::Remove { member: 1 }, MemberChange::Remove { member: 2 }, replace] {
                 let refusal = change(&cluster, 3, refused).await.expect_err("an old member runs");
-                assert_says(&refusal.to_string(), &["no member can be removed"]);
+                assert_contains_all(&refusal.to_string(), &["no member can be removed"]);
             }
         }
         cluster.kill(3);
@@ -390,11 +393,11 @@ fn a_restore_that_stands_still_keeps_no_member_out_and_removes_none_that_runs() 
 }
 
 #[test]
-fn a_restore_that_stands_still_answers_queries_only_until_the_old_cluster_serves_again() {
+fn a_paused_restore_answers_queries_only_until_the_old_cluster_serves_again() {
     run(async {
         let mut cluster = restored_on(&[3]).await;
         cluster.spawn(3);
-        until_reported(&cluster, 3, "'lockctl members remove 1 2 --data-destroyed'").await;
+        wait_until_reported(&cluster, 3, "'lockctl members remove 1 2 --data-destroyed'").await;
         let restored = dial(&cluster.endpoints[2]).await.expect("it listens");
         let ask =
             async || call(restored.query(context(), Query::Kept { after: None, limit: 1 })).await.expect("an answer");
@@ -407,38 +410,38 @@ fn a_restore_that_stands_still_answers_queries_only_until_the_old_cluster_serves
 }
 
 #[test]
-fn a_restore_that_stands_still_keeps_out_the_old_members_that_it_does_not_list() {
+fn a_paused_restore_keeps_out_old_members_that_it_does_not_list() {
     run(async {
         let mut cluster = restored_on(&[]).await;
         let mut new = Cluster::stopped(3);
         new.endpoints[2] = cluster.endpoints[2].clone();
-        restore(&new, 3, &[&old(&cluster, 3)]).expect("restored");
+        restore(&new, 3, &[&old_data_dir_flag(&cluster, 3)]).expect("restored");
         new.spawn(3);
-        until_reported(&new, 3, "lockctl members remove").await;
+        wait_until_reported(&new, 3, "lockctl members remove").await;
         for id in [1, 2] {
             assert!(is_kept_out(&mut cluster, id).await, "member {id}");
             assert!(!cluster.data_dir(id).join("replaced").exists(), "member {id}");
         }
-        assert_says(&cluster.logged(1), &["by mistake and is still waiting for members, stop its members"]);
+        assert_contains_all(&cluster.logged(1), &["by mistake and is still waiting for members, stop its members"]);
         new.kill(3);
         assert!(!job(&cluster, "a").await.1);
     });
 }
 
 #[test]
-fn the_backup_of_a_restore_that_stands_still_keeps_no_member_out() {
+fn the_backup_of_a_paused_restore_keeps_no_member_out() {
     run(async {
         let mut cluster = Cluster::start(5).await;
         job(&cluster, "a").await;
         catch_up(&cluster, 1).await;
         (1..=5).for_each(|id| cluster.kill(id));
-        restore(&cluster, 1, &[&old(&cluster, 1)]).expect("restored");
+        restore(&cluster, 1, &[&old_data_dir_flag(&cluster, 1)]).expect("restored");
         cluster.spawn(1);
         start_empty(&mut cluster, 2);
-        until_serving(&cluster, 2).await;
+        wait_until_serving(&cluster, 2).await;
         (3..=5).for_each(|id| cluster.spawn(id));
         for id in 3..=5 {
-            until_serving(&cluster, id).await;
+            wait_until_serving(&cluster, id).await;
             assert!(!cluster.data_dir(id).join("replaced").exists(), "member {id}");
         }
     });
@@ -450,10 +453,10 @@ fn old_members_that_have_seen_their_replacement_stay_stopped_until_the_record_is
         let mut cluster = restored_on(&[3]).await;
         cluster.spawn(3);
         for member in [1, 2] {
-            until_reported(&cluster, 3, "lockctl members remove").await;
+            wait_until_reported(&cluster, 3, "lockctl members remove").await;
             change(&cluster, 3, MemberChange::Remove { member }).await.expect("removed");
         }
-        until_serving(&cluster, 3).await;
+        wait_until_serving(&cluster, 3).await;
         let record = |cluster: &Cluster, id| cluster.data_dir(id).join("replaced");
         let before = files(&cluster.data_dir(1));
         for id in [1, 2] {
@@ -464,7 +467,7 @@ fn old_members_that_have_seen_their_replacement_stay_stopped_until_the_record_is
             cluster.kill(id);
             assert!(is_kept_out(&mut cluster, id).await, "member {id} starts while its replacement is down");
             let remedy = format!("delete {}", record(&cluster, id).display());
-            assert_says(&cluster.logged(id), &[&format!("is active at {}", cluster.endpoints[2]), &remedy]);
+            assert_contains_all(&cluster.logged(id), &[&format!("is active at {}", cluster.endpoints[2]), &remedy]);
         }
         let mut after = files(&cluster.data_dir(1));
         after.remove(Path::new("replaced"));
@@ -488,13 +491,13 @@ fn a_directory_of_a_replaced_cluster_gives_no_state_until_the_record_is_deleted(
         [1, 2].into_iter().for_each(|id| cluster.kill(id));
         cluster.terminate(3);
 
-        let replaced = old(&cluster, 1);
-        let current = old(&cluster, 3);
+        let replaced = old_data_dir_flag(&cluster, 1);
+        let current = old_data_dir_flag(&cluster, 3);
         for sources in [&[&*replaced][..], &[&replaced, &current]] {
             let refused = restore_elsewhere(sources).expect_err("it lacks the later mark");
-            assert_says(&refused, &["another one has replaced", &format!("delete {}", record.display())]);
+            assert_contains_all(&refused, &["another one has replaced", &format!("delete {}", record.display())]);
         }
-        assert_says(&restore_elsewhere(&[&current, &replaced]).expect("restored"), &["marks restored: 2;"]);
+        assert_contains_all(&restore_elsewhere(&[&current, &replaced]).expect("restored"), &["marks restored: 2;"]);
         fs::remove_file(record).expect("removed");
         restore_elsewhere(&[&replaced]).expect("restored");
     });
@@ -506,7 +509,7 @@ fn old_members_notice_a_restore_at_an_address_that_only_their_stored_view_has() 
         let mut cluster = restored_on(&[3]).await;
         cluster.spawn(3);
         for member in [1, 2] {
-            until_reported(&cluster, 3, "lockctl members remove").await;
+            wait_until_reported(&cluster, 3, "lockctl members remove").await;
             change(&cluster, 3, MemberChange::Remove { member }).await.expect("removed");
         }
         job(&cluster, "b").await;
@@ -536,7 +539,7 @@ fn a_drill_on_a_retired_host_delays_a_start_only_while_it_runs() {
             assert!(is_kept_out(&mut cluster, id).await, "member {id}");
             assert!(!cluster.data_dir(id).join("replaced").exists(), "member {id}");
         }
-        assert_says(&cluster.logged(1), &["stop the drill"]);
+        assert_contains_all(&cluster.logged(1), &["stop the drill"]);
         drill.kill(1);
         assert!(!job(&cluster, "a").await.1);
     });
@@ -576,17 +579,17 @@ fn a_cluster_of_another_name_prevents_a_start_only_at_an_address_of_the_stored_v
 fn a_restore_warns_of_old_members_for_which_it_does_not_wait() {
     run(async {
         let cluster = restored_on(&[]).await;
-        let source = old(&cluster, 1);
+        let source = old_data_dir_flag(&cluster, 1);
         let with_first_host = |size| {
             let mut new = Cluster::stopped(size);
             new.endpoints[0] = cluster.endpoints[0].clone();
             new
         };
         let short_list = restore(&with_first_host(2), 1, &[&source]).expect("restored");
-        assert_says(&short_list, &["lacks member 3"]);
+        assert_contains_all(&short_list, &["lacks member 3"]);
         let long_list = restore(&with_first_host(5), 1, &[&source]).expect("restored");
-        assert_says(&long_list, &["has no member 4", &format!("lacks member 2 at {}", cluster.endpoints[1])]);
-        assert_says(
+        assert_contains_all(&long_list, &["has no member 4", &format!("lacks member 2 at {}", cluster.endpoints[1])]);
+        assert_contains_all(
             &restore(&Cluster::stopped(3), 1, &[&source, "--no-add-members"]).expect("restored"),
             &["with --no-add-members"],
         );
@@ -611,22 +614,25 @@ fn a_restore_states_the_time_of_a_directory_and_of_a_file() {
         cluster.terminate(1);
         let of_file = state_time(&restore_elsewhere(&[&file]).expect("restored"));
         assert_eq!(of_file, SystemTime::UNIX_EPOCH + Duration::from_secs(header.taken_us / 1_000_000));
-        let of_directory = state_time(&restore_elsewhere(&[&old(&cluster, 1)]).expect("restored"));
+        let of_directory = state_time(&restore_elsewhere(&[&old_data_dir_flag(&cluster, 1)]).expect("restored"));
         assert!(began < of_directory + Duration::from_secs(1) && of_directory <= SystemTime::now());
 
         let ahead = format!("--token-floor={}", header.taken_us + 86_400_000_000);
-        restore(&cluster, 1, &[&old(&cluster, 1), &ahead]).expect("restored");
-        assert_says(&restore_elsewhere(&[&old(&cluster, 1)]).expect("restored"), &["is from an unknown time"]);
+        restore(&cluster, 1, &[&old_data_dir_flag(&cluster, 1), &ahead]).expect("restored");
+        assert_contains_all(
+            &restore_elsewhere(&[&old_data_dir_flag(&cluster, 1)]).expect("restored"),
+            &["is from an unknown time"],
+        );
     });
 }
 
 #[test]
-fn a_second_restore_does_not_date_the_state_by_the_first() {
+fn a_second_restore_does_not_report_the_first_restores_time_as_the_states_time() {
     run(async {
         let mut cluster = Cluster::start(1).await;
         try_job(&cluster, "a").await;
         cluster.terminate(1);
-        restore(&cluster, 1, &[&old(&cluster, 1)]).expect("restored");
+        restore(&cluster, 1, &[&old_data_dir_flag(&cluster, 1)]).expect("restored");
         cluster.spawn(1);
         let file = loop {
             match backup(&cluster, 1).await {
@@ -635,8 +641,8 @@ fn a_second_restore_does_not_date_the_state_by_the_first() {
             }
         };
         cluster.terminate(1);
-        for source in [old(&cluster, 1), file] {
-            assert_says(&restore_elsewhere(&[&source]).expect("restored"), &["is from an unknown time"]);
+        for source in [old_data_dir_flag(&cluster, 1), file] {
+            assert_contains_all(&restore_elsewhere(&[&source]).expect("restored"), &["is from an unknown time"]);
         }
     });
 }
@@ -658,7 +664,7 @@ fn a_backup_from_a_member_without_a_majority_has_the_time_of_its_state() {
         cluster.spawn(survivor);
         let (header, file) = backup(&cluster, survivor).await;
         assert_eq!(header.taken_us, 0);
-        assert_says(&String::from_utf8_lossy(&output(&["show", &file]).stdout), &["at an unknown time"]);
+        assert_contains_all(&String::from_utf8_lossy(&output(&["show", &file]).stdout), &["at an unknown time"]);
     });
 }
 
@@ -674,12 +680,12 @@ fn the_state_of_another_cluster_is_left_out_with_a_warning() {
         }
         first.kill(1);
         second.kill(1);
-        for own in [&file, &old(&first, 1)] {
-            let text = restore_elsewhere(&[own, &old(&second, 1)]).expect("restored");
-            assert_says(&text, &["restored: 1;", "belongs to a different cluster", "waiting period of 5 min"]);
+        for own in [&file, &old_data_dir_flag(&first, 1)] {
+            let text = restore_elsewhere(&[own, &old_data_dir_flag(&second, 1)]).expect("restored");
+            assert_contains_all(&text, &["restored: 1;", "belongs to a different cluster", "waiting period of 5 min"]);
         }
-        let refused = restore(&second, 1, &[&file, &old(&second, 1)]).expect_err("it would be replaced");
-        assert_says(&refused, &["belongs to a different cluster"]);
+        let refused = restore(&second, 1, &[&file, &old_data_dir_flag(&second, 1)]).expect_err("it would be replaced");
+        assert_contains_all(&refused, &["belongs to a different cluster"]);
     });
 }
 
@@ -697,8 +703,11 @@ fn the_refusal_for_two_clusters_that_disagree_on_a_member_names_their_sources() 
         let expected = [&first, &second].map(|it| (it.data_dir(2).display().to_string(), it.endpoints[1].to_string()));
         let mut new = Cluster::stopped(1);
         new.endpoints[0] = first.endpoints[0].clone();
-        let refused = restore(&new, 1, &[&old(&first, 2), &old(&second, 2)]).expect_err("a conflict");
-        expected.iter().for_each(|(source, address)| assert_says(&refused, &["disagree on a member", source, address]));
+        let refused =
+            restore(&new, 1, &[&old_data_dir_flag(&first, 2), &old_data_dir_flag(&second, 2)]).expect_err("a conflict");
+        expected
+            .iter()
+            .for_each(|(source, address)| assert_contains_all(&refused, &["disagree on a member", source, address]));
     });
 }
 
@@ -712,13 +721,16 @@ fn a_damaged_directory_gives_the_state_before_the_damage_and_an_empty_one_is_ref
         cluster.terminate(1);
         assert!(damage(&cluster.data_dir(1), b"damaged-job") > 0);
         let before = files(&cluster.data_dir(1));
-        assert_says(
-            &restore_elsewhere(&[&old(&cluster, 1)]).expect("restored"),
+        assert_contains_all(
+            &restore_elsewhere(&[&old_data_dir_flag(&cluster, 1)]).expect("restored"),
             &["restored: 1;", "is damaged after", "may lack marks"],
         );
         assert!(files(&cluster.data_dir(1)) == before, "the source has changed");
         let empty = format!("--old-data-dir={}", cluster.disk(1).display());
-        assert_says(&restore_elsewhere(&[&empty]).expect_err("no store"), &[&cluster.disk(1).display().to_string()]);
+        assert_contains_all(
+            &restore_elsewhere(&[&empty]).expect_err("no store"),
+            &[&cluster.disk(1).display().to_string()],
+        );
     });
 }
 
@@ -733,13 +745,19 @@ fn a_witness_adds_the_entries_that_a_lagging_replica_has_missed() {
         cluster.terminate(2);
         job(&cluster, "b").await;
         [1, 3].into_iter().for_each(|id| cluster.kill(id));
-        assert_says(&restore_elsewhere(&[&old(&cluster, 2)]).expect("restored"), &["restored: 1;"]);
-        assert_says(&restore_elsewhere(&[&old(&cluster, 2), &old(&cluster, 3)]).expect("restored"), &["restored: 2;"]);
+        assert_contains_all(
+            &restore_elsewhere(&[&old_data_dir_flag(&cluster, 2)]).expect("restored"),
+            &["restored: 1;"],
+        );
+        assert_contains_all(
+            &restore_elsewhere(&[&old_data_dir_flag(&cluster, 2), &old_data_dir_flag(&cluster, 3)]).expect("restored"),
+            &["restored: 2;"],
+        );
     });
 }
 
 #[test]
-fn each_durability_mode_gives_what_it_has_kept() {
+fn each_durability_mode_restores_what_it_has_stored() {
     run(async {
         for (mode, expected) in [("full-ss", "restored: 1;"), ("ring", "restored: 1;"), ("epoch-ss", "in memory")] {
             let memory = tempfile::tempdir_in("/dev/shm").expect("a directory");
@@ -752,8 +770,9 @@ fn each_durability_mode_gives_what_it_has_kept() {
             job(&cluster, "a").await;
             let survivor = cluster.primary().await;
             stop_with_survivor(&mut cluster, survivor);
-            let text = restore_elsewhere(&[&old(&cluster, survivor), &memory_dir(survivor)]).expect("restored");
-            assert_says(&text, &[expected]);
+            let text =
+                restore_elsewhere(&[&old_data_dir_flag(&cluster, survivor), &memory_dir(survivor)]).expect("restored");
+            assert_contains_all(&text, &[expected]);
         }
     });
 }
@@ -770,14 +789,14 @@ async fn stopped_with_counter_tokens() -> Cluster {
 
 /// Whether the stopped member has clock tokens. A restore from its directory needs no choice then.
 fn has_clock_tokens(cluster: &Cluster) -> bool {
-    restore_elsewhere(&[&old(cluster, 1)]).is_ok_and(|text| !text.contains("from an unknown time"))
+    restore_elsewhere(&[&old_data_dir_flag(cluster, 1)]).is_ok_and(|text| !text.contains("from an unknown time"))
 }
 
 #[test]
 fn a_restore_of_counter_tokens_changes_nothing_until_the_operator_chooses() {
     run(async {
         let cluster = stopped_with_counter_tokens().await;
-        let source = old(&cluster, 1);
+        let source = old_data_dir_flag(&cluster, 1);
         let before = files(&cluster.data_dir(1));
         for result in [
             restore(&cluster, 1, &[&source]),
@@ -786,7 +805,10 @@ fn a_restore_of_counter_tokens_changes_nothing_until_the_operator_chooses() {
             restore_elsewhere(&[&source]),
             restore_elsewhere(&["--tokens=counter"]),
         ] {
-            assert_says(&result.expect_err("no choice"), &["--small-tokens", "--token-floor", "--clock-tokens"]);
+            assert_contains_all(
+                &result.expect_err("no choice"),
+                &["--small-tokens", "--token-floor", "--clock-tokens"],
+            );
         }
         assert!(files(&cluster.data_dir(1)) == before, "the directory has changed");
     });
@@ -796,8 +818,11 @@ fn a_restore_of_counter_tokens_changes_nothing_until_the_operator_chooses() {
 fn counter_tokens_stay_small_above_a_floor() {
     run(async {
         let mut cluster = stopped_with_counter_tokens().await;
-        let source = old(&cluster, 1);
-        assert_says(&restore(&cluster, 1, &[&source, "--small-tokens"]).expect_err("no floor"), &["--token-floor"]);
+        let source = old_data_dir_flag(&cluster, 1);
+        assert_contains_all(
+            &restore(&cluster, 1, &[&source, "--small-tokens"]).expect_err("no floor"),
+            &["--token-floor"],
+        );
         restore(&cluster, 1, &[&source, "--small-tokens", "--token-floor=5000"]).expect("restored");
         cluster.spawn(1);
         let (token, runs) = job(&cluster, "a").await;
@@ -809,7 +834,7 @@ fn counter_tokens_stay_small_above_a_floor() {
 fn counter_tokens_become_clock_tokens_on_request_whatever_the_setting() {
     run(async {
         let mut cluster = stopped_with_counter_tokens().await;
-        restore(&cluster, 1, &[&old(&cluster, 1), "--clock-tokens"]).expect("restored");
+        restore(&cluster, 1, &[&old_data_dir_flag(&cluster, 1), "--clock-tokens"]).expect("restored");
         cluster.spawn(1);
         let (token, runs) = job(&cluster, "a").await;
         assert!(token.0 > 10_u64.pow(15) && !runs, "{token}");
@@ -819,13 +844,13 @@ fn counter_tokens_become_clock_tokens_on_request_whatever_the_setting() {
 }
 
 #[test]
-fn clock_tokens_need_no_choice_and_outlast_the_setting_for_a_counter() {
+fn clock_tokens_need_no_choice_and_are_kept_despite_the_counter_setting() {
     run(async {
         let mut cluster = Cluster::start(1).await;
         job(&cluster, "a").await;
         cluster.kill(1);
         assert!(has_clock_tokens(&cluster));
-        restore(&cluster, 1, &[&old(&cluster, 1), "--tokens=counter"]).expect("restored");
+        restore(&cluster, 1, &[&old_data_dir_flag(&cluster, 1), "--tokens=counter"]).expect("restored");
         cluster.spawn(1);
         job(&cluster, "a").await;
         cluster.kill(1);
@@ -843,29 +868,32 @@ fn the_configured_backup_file_is_a_source_for_its_own_cluster() {
         cluster.terminate(2);
         job(&cluster, "b").await;
         let flag = format!("--backup-file={}", backup(&cluster, cluster.primary().await).await.1);
-        let text = restore_elsewhere(&[&old(&cluster, 2), &flag]).expect("restored");
-        assert_says(&text, &["restored from the backup-file", "restored: 2;"]);
+        let text = restore_elsewhere(&[&old_data_dir_flag(&cluster, 2), &flag]).expect("restored");
+        assert_contains_all(&text, &["restored from the backup-file", "restored: 2;"]);
         job(&other, "c").await;
         other.terminate(1);
-        assert_says(&restore_elsewhere(&[&old(&other, 1), &flag]).expect("restored"), &["is left out", "restored: 1;"]);
+        assert_contains_all(
+            &restore_elsewhere(&[&old_data_dir_flag(&other, 1), &flag]).expect("restored"),
+            &["is left out", "restored: 1;"],
+        );
     });
 }
 
 #[test]
-fn an_interrupted_restore_continues_with_the_files_that_it_has_put_aside() {
+fn an_interrupted_restore_resumes_from_the_files_it_moved_aside() {
     run(async {
         let mut cluster = Cluster::start(1).await;
         job(&cluster, "a").await;
         cluster.terminate(1);
-        let source = old(&cluster, 1);
+        let source = old_data_dir_flag(&cluster, 1);
         restore(&cluster, 1, &[&source]).expect("restored");
         remove_files(&cluster.data_dir(1));
-        assert_says(
+        assert_contains_all(
             &restore(&cluster, 1, &[&source]).expect_err("it had ended"),
             &["contains no member data", "before-restore-"],
         );
         fs::create_dir(cluster.data_dir(1).join("restoring")).expect("created");
-        assert_says(&restore(&cluster, 1, &[&source]).expect("restored"), &["was interrupted", "restored: 1;"]);
+        assert_contains_all(&restore(&cluster, 1, &[&source]).expect("restored"), &["was interrupted", "restored: 1;"]);
     });
 }
 
@@ -877,7 +905,10 @@ fn a_store_that_cannot_be_opened_is_refused_with_advice_for_a_restore() {
         cluster.terminate(1);
         // Each copy of the control record has the member's address.
         while damage(&cluster.data_dir(1), cluster.endpoints[0].to_string().as_bytes()) > 0 {}
-        assert_says(&restore_elsewhere(&[&old(&cluster, 1)]).expect_err("no control record"), &["keep this directory"]);
+        assert_contains_all(
+            &restore_elsewhere(&[&old_data_dir_flag(&cluster, 1)]).expect_err("no control record"),
+            &["keep this directory"],
+        );
     });
 }
 
@@ -888,12 +919,12 @@ fn a_directory_of_the_first_version_is_a_source() {
     assert!(Command::new("tar").args(["xf", archive, "-C"]).arg(dir.path()).status().expect("tar runs").success());
     let source = format!("--old-data-dir={}/plumeria", dir.path().display());
     let text = restore_elsewhere(&[&source, "--clock-tokens"]).expect("restored");
-    assert_says(&text, &["plumeria has the state at log position"]);
+    assert_contains_all(&text, &["plumeria has the state at log position"]);
     assert!(!text.contains("damaged"), "{text}");
 }
 
 #[test]
 fn the_help_says_that_the_wait_must_cover_the_lock_delay() {
     let help = String::from_utf8(output(&["restore", "--help"]).stdout).expect("text");
-    assert_says(&help.split_whitespace().collect::<Vec<_>>().join(" "), &["plus its lock delay"]);
+    assert_contains_all(&help.split_whitespace().collect::<Vec<_>>().join(" "), &["plus its lock delay"]);
 }

@@ -7,7 +7,7 @@ use lock_protocol::{MemberChange, Role};
 use rustix::process::Signal;
 
 use crate::cluster::{Cluster, run, signal};
-use crate::members::{change, in_sync, status_with};
+use crate::members::{change, in_sync, wait_for_status};
 
 /// The process that has replaced member 3.
 const SUCCESSOR: usize = 4;
@@ -15,8 +15,8 @@ const SUCCESSOR: usize = 4;
 const ABSENCE: Duration = Duration::from_secs(4);
 
 /// Waits until this process is one of three in-sync members.
-async fn until_joined(cluster: &Cluster, id: usize) {
-    status_with(cluster, id, |status| status.role != Role::Unlisted && in_sync(&[1, 2, 3])(status)).await;
+async fn wait_until_joined(cluster: &Cluster, id: usize) {
+    wait_for_status(cluster, id, |status| status.role != Role::Unlisted && in_sync(&[1, 2, 3])(status)).await;
 }
 
 fn start_empty(cluster: &mut Cluster, id: usize) {
@@ -55,7 +55,7 @@ async fn with_retired_host(durability: &str) -> Cluster {
         cluster.extra[id - 1].push(format!("--durability={durability}"));
         cluster.spawn(id);
     }
-    until_joined(&cluster, 3).await;
+    wait_until_joined(&cluster, 3).await;
     cluster.kill(3);
     replace(&cluster, 3, SUCCESSOR).await;
     cluster
@@ -63,9 +63,9 @@ async fn with_retired_host(durability: &str) -> Cluster {
 
 /// Gives the retired host time to take the slot, and checks that it has not.
 async fn assert_retired_host_waits(cluster: &Cluster) {
-    status_with(cluster, 3, |_| true).await;
+    wait_for_status(cluster, 3, |_| true).await;
     tokio::time::sleep(ABSENCE).await;
-    assert_eq!(status_with(cluster, 3, |_| true).await.role, Role::Unlisted);
+    assert_eq!(wait_for_status(cluster, 3, |_| true).await.role, Role::Unlisted);
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn a_retired_host_that_returns_empty_does_not_push_out_its_successor() {
     run(async {
         let mut cluster = with_retired_host("nvm").await;
         start_successor(&mut cluster);
-        until_joined(&cluster, SUCCESSOR).await;
+        wait_until_joined(&cluster, SUCCESSOR).await;
         start_empty(&mut cluster, 3);
 
         // After their own restart, the other members know the old address only from their lists.
@@ -85,7 +85,7 @@ fn a_retired_host_that_returns_empty_does_not_push_out_its_successor() {
             }
             assert_retired_host_waits(&cluster).await;
             start_successor(&mut cluster);
-            until_joined(&cluster, SUCCESSOR).await;
+            wait_until_joined(&cluster, SUCCESSOR).await;
         }
         assert!(cluster.logged(1).contains("member 3 is running at that address with no data"));
     });
@@ -99,17 +99,17 @@ fn a_retired_host_that_knows_the_view_waits_while_its_successor_is_missing_pause
         cluster.spawn(3);
         assert_retired_host_waits(&cluster).await;
         start_successor(&mut cluster);
-        until_joined(&cluster, SUCCESSOR).await;
+        wait_until_joined(&cluster, SUCCESSOR).await;
 
         signal(cluster.pid(SUCCESSOR), Signal::STOP);
         assert_retired_host_waits(&cluster).await;
-        status_with(&cluster, 1, in_sync(&[1, 2, 3])).await;
+        wait_for_status(&cluster, 1, in_sync(&[1, 2, 3])).await;
         signal(cluster.pid(SUCCESSOR), Signal::CONT);
-        until_joined(&cluster, SUCCESSOR).await;
+        wait_until_joined(&cluster, SUCCESSOR).await;
 
         cluster.kill(SUCCESSOR);
         start_successor(&mut cluster);
-        until_joined(&cluster, SUCCESSOR).await;
+        wait_until_joined(&cluster, SUCCESSOR).await;
     });
 }
 
@@ -125,17 +125,17 @@ fn an_empty_member_joins_after_all_addresses_have_changed_and_while_the_view_is_
             cluster.spawn(id);
         }
         start_empty(&mut cluster, 3);
-        until_joined(&cluster, 3).await;
+        wait_until_joined(&cluster, 3).await;
 
         cluster.kill(1);
         replace(&cluster, 1, 1).await;
         start_empty(&mut cluster, 1);
-        until_joined(&cluster, 1).await;
+        wait_until_joined(&cluster, 1).await;
         while change(&cluster, MemberChange::Promote { member: 1 }).await.is_err() {}
-        status_with(&cluster, 3, |it| it.serving && it.view.as_ref().is_some_and(|view| view.primary == 1)).await;
+        wait_for_status(&cluster, 3, |it| it.serving && it.view.as_ref().is_some_and(|view| view.primary == 1)).await;
         cluster.terminate(3);
         start_empty(&mut cluster, 3);
-        until_joined(&cluster, 3).await;
+        wait_until_joined(&cluster, 3).await;
     });
 }
 
@@ -145,10 +145,10 @@ fn repeating_a_replacement_changes_nothing() {
         let mut cluster = with_retired_host("nvm").await;
         replace(&cluster, 3, SUCCESSOR).await;
         start_successor(&mut cluster);
-        until_joined(&cluster, SUCCESSOR).await;
+        wait_until_joined(&cluster, SUCCESSOR).await;
         for (member, process) in [(3, SUCCESSOR), (2, 2), (1, 1)] {
             replace(&cluster, member, process).await;
-            let view = status_with(&cluster, cluster.primary().await, |_| true).await.view.expect("a view");
+            let view = wait_for_status(&cluster, cluster.primary().await, |_| true).await.view.expect("a view");
             assert_eq!(view.in_sync, [1, 2, 3], "after member {member}");
         }
     });

@@ -23,9 +23,9 @@ fn a_lock_passes_to_its_waiter_before_and_after_the_primary_is_killed() {
         let mut b = Client::open_attached(&cluster, LONG).await;
         let first = token(&a.acquire("orders/1").await);
         assert_eq!(b.acquire("orders/1").await, Outcome::Queued);
-        a.hears_revoke("orders/1", first).await;
+        a.wait_for_revoke("orders/1", first).await;
         assert_eq!(a.release("orders/1", first).await, Outcome::Released { requeued: None });
-        let second = b.hears_grant("orders/1").await;
+        let second = b.wait_for_grant("orders/1").await;
         assert!(second > first);
         let elsewhere = acquire("orders/2");
         let held = a.ask(elsewhere.clone()).await;
@@ -39,15 +39,15 @@ fn a_lock_passes_to_its_waiter_before_and_after_the_primary_is_killed() {
         let primary = cluster.primary().await;
         assert_eq!(b.attach(&cluster.endpoints[primary - 1]).await, Ok(true));
         assert_eq!(a.acquire("orders/1").await, Outcome::Queued);
-        b.hears_revoke("orders/1", second).await;
+        b.wait_for_revoke("orders/1", second).await;
         assert_eq!(b.release("orders/1", second).await, Outcome::Released { requeued: None });
         assert_eq!(a.attach(&cluster.endpoints[primary - 1]).await, Ok(true));
-        assert!(a.hears_grant("orders/1").await > third);
+        assert!(a.wait_for_grant("orders/1").await > third);
     });
 }
 
 #[test]
-fn a_lock_taken_by_force_passes_on_when_its_holder_confirms() {
+fn a_force_released_lock_passes_to_the_waiter_when_its_holder_confirms() {
     run(async {
         let cluster = Cluster::start(3).await;
         let mut holder = Client::open_attached(&cluster, LONG).await;
@@ -63,7 +63,7 @@ fn a_lock_taken_by_force_passes_on_when_its_holder_confirms() {
         let renewed = holder.keep_alive().await.expect("renewed");
         assert!(renewed.notices.contains(&told), "{renewed:?}");
         assert_eq!(holder.release("orders/1", first).await, Outcome::Released { requeued: None });
-        assert!(waiter.hears_grant("orders/1").await > first);
+        assert!(waiter.wait_for_grant("orders/1").await > first);
     });
 }
 
@@ -115,16 +115,16 @@ fn waiters_are_served_in_order_and_adjacent_readers_together() {
         }
         let [(writer, _), (reader, _), (other, _), (last, command)] = &mut waiters[..] else { panic!("four wait") };
         assert_eq!(holder.release("orders/1", held).await, Outcome::Released { requeued: None });
-        let first = writer.hears_grant("orders/1").await;
+        let first = writer.wait_for_grant("orders/1").await;
         assert_eq!(reader.repeat(shared()).await, Outcome::Queued);
         assert_eq!(writer.release("orders/1", first).await, Outcome::Released { requeued: None });
-        let [one, two] = [reader.hears_grant("orders/1").await, other.hears_grant("orders/1").await];
+        let [one, two] = [reader.wait_for_grant("orders/1").await, other.wait_for_grant("orders/1").await];
         assert!(one == two && one > first, "both readers, in one step");
         assert_eq!(last.repeat(command.clone()).await, Outcome::Queued);
         assert_eq!(reader.release("orders/1", one).await, Outcome::Released { requeued: None });
         assert_eq!(last.repeat(command.clone()).await, Outcome::Queued);
         assert_eq!(other.release("orders/1", two).await, Outcome::Released { requeued: None });
-        assert!(last.hears_grant("orders/1").await > two);
+        assert!(last.wait_for_grant("orders/1").await > two);
     });
 }
 
@@ -183,7 +183,7 @@ fn a_new_primary_repeats_the_revokes_of_the_old_one() {
         cluster.kill(cluster.primary().await);
         let primary = cluster.primary().await;
         assert_eq!(holder.attach(&cluster.endpoints[primary - 1]).await, Ok(true));
-        holder.hears_revoke("orders/1", grant).await;
+        holder.wait_for_revoke("orders/1", grant).await;
         // The keep-alive response contains it too, in case the notice is lost.
         let renewed = holder.keep_alive().await.expect("alive");
         assert_matches!(&renewed.notices[..], [Notice::Revoke { token, .. }] if *token == grant, "{renewed:?}");
@@ -208,7 +208,7 @@ fn a_revoke_is_repeated_until_the_lock_is_released() {
             })
             .await;
         holder.release("orders/1", grant).await;
-        let second = waiter.hears_grant("orders/1").await;
+        let second = waiter.wait_for_grant("orders/1").await;
         // No other session is waiting for it.
         assert_eq!(waiter.keep_alive().await.expect("alive").notices, []);
         assert!(second > grant);
@@ -262,7 +262,7 @@ fn a_primary_that_is_stopped_hands_over_and_exits_with_status_0() {
 }
 
 #[test]
-fn a_second_signal_ends_a_member_that_waits_for_the_others() {
+fn a_member_that_is_waiting_for_the_others_exits_on_a_second_signal() {
     run(async {
         let mut cluster = Cluster::stopped(3);
         cluster.extra = vec![["--durability", "epoch-ss"].map(str::to_owned).to_vec(); 3];
@@ -344,7 +344,7 @@ fn outdated_clients_and_connections_to_the_wrong_cluster_or_member_are_refused_w
 }
 
 #[test]
-fn a_backup_waits_for_a_next_view_before_it_sends_a_session_back_to_its_primary() {
+fn a_backup_waits_for_the_next_view_before_redirecting_a_session_to_its_primary() {
     run(async {
         let cluster = Cluster::start(3).await;
         let client = Client::open(&cluster, LONG).await;
@@ -376,7 +376,7 @@ fn a_caller_with_another_protocol_version_is_told_both_versions() {
 }
 
 #[test]
-fn a_client_whose_session_has_ended_learns_it_from_its_attach_and_its_keep_alive() {
+fn attach_and_keep_alive_tell_a_client_that_its_session_has_ended() {
     run(async {
         let cluster = Cluster::start(3).await;
         let primary = cluster.primary().await;

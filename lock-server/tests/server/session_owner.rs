@@ -10,7 +10,7 @@ use crate::cluster::{Cluster, call, context, run};
 
 impl Client {
     /// Tries each request that uses or ends a session, and checks that all are denied.
-    async fn is_denied(&self, session: SessionId) {
+    async fn assert_denied(&self, session: SessionId) {
         let denied = |answer: Result<(), Refusal>| assert_matches!(answer, Err(Refusal::Denied(_)));
         denied(self.acquire(session, 99, "stolen").await.map(drop));
         denied(self.keep_alive(session).await);
@@ -37,20 +37,20 @@ fn a_client_with_another_certificate_can_neither_use_nor_end_a_session_before_an
         let session = client.open(0xdead_beef).await;
         let held = token(client.acquire(session, 1, "orders/1").await);
         let stranger = secured.connect(thief.clone()).await;
-        stranger.is_denied(session).await;
-        stranger.is_denied(SessionId(session.0 + 1000)).await;
+        stranger.assert_denied(session).await;
+        stranger.assert_denied(SessionId(session.0 + 1000)).await;
 
         secured.cluster.kill(client.member);
         let stranger = secured.connect(thief).await;
-        stranger.is_denied(session).await;
+        stranger.assert_denied(session).await;
         let client = secured.connect(owner).await;
-        client.is_denied(session).await;
+        client.assert_denied(session).await;
         assert!(!stranger.attach(session, 0xdead_beee).await, "a wrong nonce proves nothing");
         assert!(client.attach(session, 0xdead_beef).await);
         client.keep_alive(session).await.expect("renewed");
         let repeated = token(client.acquire(session, 1, "orders/1").await);
         assert_eq!(repeated, held, "the session still has its lock");
-        stranger.is_denied(session).await;
+        stranger.assert_denied(session).await;
     });
 }
 
@@ -66,7 +66,7 @@ fn a_client_with_a_renewed_certificate_continues_its_session() {
         token(renewed.acquire(session, 1, "orders/1").await);
 
         let renamed = secured.connect(secured.issue("indexer-7b")).await;
-        renamed.is_denied(session).await;
+        renamed.assert_denied(session).await;
         assert!(renamed.attach(session, 7).await);
         renamed.keep_alive(session).await.expect("the nonce proves that it is the same client");
     });

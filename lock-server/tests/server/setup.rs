@@ -17,7 +17,7 @@ fn setup(dir: &Path, flags: &str) -> (bool, String) {
 }
 
 /// What `check-config` says about a member's directory when it stands in for /etc/plumeria.
-fn check(dir: &Path) -> String {
+fn check_config(dir: &Path) -> String {
     let text = fs::read_to_string(dir.join("plumeria.toml")).expect("read");
     let file = dir.join("checked.toml");
     let here = dir.display().to_string();
@@ -34,7 +34,7 @@ fn each_directory_is_valid_and_private_and_a_later_member_never_creates_a_cluste
     let (is_ok, text) = setup(&dir, &format!("--cluster {THREE} --name orders --client nightly"));
     assert!(is_ok && text.contains("lockctl init"), "{text}");
     for (id, metrics) in [(1, "10.0.0.1:7111"), (2, "db2.example:7111"), (3, "[fd00::3]:7111")] {
-        let text = check(&dir.join(format!("member-{id}")));
+        let text = check_config(&dir.join(format!("member-{id}")));
         for expected in [&format!("member {id} of cluster 'orders'"), THREE, metrics, "with TLS", "by lockctl init"] {
             assert!(text.contains(expected), "{text}");
         }
@@ -53,14 +53,14 @@ fn each_directory_is_valid_and_private_and_a_later_member_never_creates_a_cluste
         "{text}"
     );
     assert_eq!(read(), before);
-    assert!(check(&dir.join("member-4")).contains("bootstrap   forbidden"));
+    assert!(check_config(&dir.join("member-4")).contains("bootstrap   forbidden"));
     assert!(dir.join("shop/lockctl.toml").exists() && !dir.join("bootstrap-code").exists());
 
     fs::remove_dir_all(dir.join("member-1")).expect("removed for a renewal");
     let (is_ok, text) = setup(&dir, &format!("--cluster {THREE} --name plumeria"));
     assert!(!is_ok && text.contains("is for the cluster 'orders'") && !dir.join("member-1").exists(), "{text}");
     let (is_ok, text) = setup(&dir, &format!("--cluster {THREE}"));
-    assert!(is_ok && check(&dir.join("member-1")).contains("member 1 of cluster 'orders'"), "{text}");
+    assert!(is_ok && check_config(&dir.join("member-1")).contains("member 1 of cluster 'orders'"), "{text}");
 
     fs::rename(dir.join("ca"), parent.path().join("safe")).expect("moved");
     let (is_ok, text) = setup(&dir, &format!("--cluster {THREE}"));
@@ -68,7 +68,7 @@ fn each_directory_is_valid_and_private_and_a_later_member_never_creates_a_cluste
 }
 
 #[test]
-fn a_kept_directory_is_named_with_the_settings_that_it_lacks() {
+fn setup_reports_the_settings_that_an_existing_directory_lacks() {
     let parent = directory();
     let dir = parent.path().join("locks");
     let first = format!("--cluster {THREE} --client shop");
@@ -90,7 +90,7 @@ fn a_kept_directory_is_named_with_the_settings_that_it_lacks() {
 }
 
 #[test]
-fn a_kept_directory_of_a_member_with_another_address_is_named() {
+fn setup_reports_an_existing_directory_whose_member_has_a_different_address() {
     let parent = directory();
     let dir = parent.path().join("locks");
     assert!(setup(&dir, &format!("--cluster {THREE}")).0);
@@ -100,7 +100,7 @@ fn a_kept_directory_of_a_member_with_another_address_is_named() {
 }
 
 #[test]
-fn what_no_member_could_start_with_is_refused_before_a_file_is_written() {
+fn invalid_settings_are_rejected_before_any_file_is_written() {
     let parent = directory();
     for (flags, expected) in [
         ("--cluster 1=0.0.0.0:7101", "use the address of the member's host"),
@@ -130,7 +130,7 @@ fn install(dir: &Path, etc: &Path) -> String {
 }
 
 #[test]
-fn install_advises_to_start_over_for_another_list_only_before_the_cluster_exists() {
+fn install_suggests_starting_over_for_a_changed_member_list_only_before_the_cluster_exists() {
     let parent = directory();
     let dir = parent.path().join("locks");
     let renew = |list: &str| {
@@ -153,7 +153,7 @@ fn later_directories_get_the_address_and_the_preferred_primaries_of_earlier_call
     let assert_member = |flags: &str, id: u64, preferred: &str| {
         let (is_ok, said) = setup(&dir, flags);
         assert!(is_ok, "{said}");
-        let text = check(&dir.join(format!("member-{id}")));
+        let text = check_config(&dir.join(format!("member-{id}")));
         assert!(text.contains(":7121, to the primary") && text.contains(&format!("one of {preferred}")), "{text}");
         said
     };

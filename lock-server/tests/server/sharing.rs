@@ -62,7 +62,7 @@ fn l30_a_connection_gets_the_notices_of_the_sessions_whose_nonces_it_knows() {
 }
 
 #[test]
-fn l31_one_message_renews_the_live_sessions_and_names_the_ended_one() {
+fn l31_one_message_renews_live_sessions_and_reports_the_ended_one() {
     run(async {
         let cluster = Cluster::start(1).await;
         let live = Client::open(&cluster, Duration::from_secs(4)).await;
@@ -78,7 +78,7 @@ fn l31_one_message_renews_the_live_sessions_and_names_the_ended_one() {
 }
 
 #[test]
-fn a_primary_that_hands_over_refuses_the_calls_that_wait_for_notices() {
+fn a_primary_rejects_pending_notice_fetches_during_a_handover() {
     run(async {
         let cluster = Cluster::start(3).await;
         let client = Client::open(&cluster, LONG).await;
@@ -96,7 +96,7 @@ fn a_primary_that_hands_over_refuses_the_calls_that_wait_for_notices() {
 }
 
 #[test]
-fn too_many_network_threads_are_refused_by_name() {
+fn too_many_network_threads_are_rejected_with_the_name_of_the_setting() {
     let mut member = crate::cluster::lock_server();
     let output = member.args(Cluster::stopped(1).arguments(1)).arg("--network-threads=9").output().expect("it runs");
     assert_eq!(output.status.code(), Some(2));
@@ -131,7 +131,7 @@ fn a_lock_passes_in_order_between_the_clients_of_several_network_threads() {
 }
 
 #[test]
-fn a_primary_at_its_limit_refuses_new_clients_and_takes_back_those_that_have_a_session() {
+fn a_primary_at_its_limit_rejects_new_clients_but_readmits_those_with_a_session() {
     run(async {
         let mut cluster = Cluster::stopped(1);
         let arguments = [cluster.arguments(1), vec!["--max-connections=2".to_owned()]].concat();
@@ -149,7 +149,7 @@ fn a_primary_at_its_limit_refuses_new_clients_and_takes_back_those_that_have_a_s
 }
 
 #[test]
-fn l32_a_backup_names_the_primary_only_while_it_hears_it() {
+fn l32_a_backup_redirects_to_the_primary_only_while_it_hears_from_it() {
     run(async {
         let mut cluster = Cluster::start(3).await;
         let primary = cluster.primary().await;
@@ -164,7 +164,7 @@ fn l32_a_backup_names_the_primary_only_while_it_hears_it() {
 }
 
 #[test]
-fn l32_a_backup_that_misses_its_primary_holds_an_attach_while_an_election_could_finish() {
+fn l32_a_backup_that_lost_its_primary_delays_an_attach_while_an_election_could_finish() {
     run(async {
         let mut cluster = Cluster::start(3).await;
         let primary = cluster.primary().await;

@@ -17,7 +17,7 @@ use crate::cluster::{Binary, Client, Cluster, DEADLINE, call, context, free_port
 const LONG: Duration = Duration::from_secs(600);
 
 /// Returns a connection and the member that accepted it. Without `wanted`, this is an ordinary dial.
-async fn dial_wanting(
+async fn dial_member(
     tls: Option<&Tls>,
     at: &Endpoint,
     wanted: &[usize],
@@ -38,11 +38,11 @@ fn add_forwarding(cluster: &mut Cluster) -> Vec<Endpoint> {
 
 /// Waits until an ordinary dial to member 3, a witness, reaches the primary. Then dials it for spare connections.
 async fn assert_only_the_wanted_member_answers(tls: Option<&Tls>, port: &Endpoint, metrics: u16) {
-    while !dial_wanting(tls, port, &[]).await.is_ok_and(|(_, member)| member != 3) {}
+    while !dial_member(tls, port, &[]).await.is_ok_and(|(_, member)| member != 3) {}
 
-    let declined = dial_wanting(tls, port, &[1, 2]).await.expect_err("member 3 is not wanted");
+    let declined = dial_member(tls, port, &[1, 2]).await.expect_err("member 3 is not wanted");
     assert_matches!(declined, DialError::Refused(_), "{declined}");
-    let (spare, member) = dial_wanting(tls, port, &[2, 3]).await.expect("member 3 is wanted");
+    let (spare, member) = dial_member(tls, port, &[2, 3]).await.expect("member 3 is wanted");
     assert_eq!(member, 3);
 
     let refusal = call(spare.attach(context(), Vec::new())).await.expect("an answer");
@@ -78,7 +78,7 @@ fn with_tls_a_wanted_member_answers_itself_and_another_one_declines() {
 }
 
 #[test]
-fn spare_connections_at_the_forwarding_port_need_the_setting_and_the_welcome_announces_it() {
+fn spares_at_the_forwarding_port_need_the_setting_which_the_welcome_announces() {
     run(async {
         for allows_spares in [false, true] {
             let (mut cluster, _) = watched(1);
@@ -91,8 +91,8 @@ fn spare_connections_at_the_forwarding_port_need_the_setting_and_the_welcome_ann
                 }
             };
             assert_eq!(connection.allows_spares(), allows_spares);
-            assert_eq!(dial_wanting(None, &ports[0], &[1]).await.is_ok(), allows_spares);
-            dial_wanting(None, &cluster.endpoints[0], &[1]).await.expect("the member's own port needs no setting");
+            assert_eq!(dial_member(None, &ports[0], &[1]).await.is_ok(), allows_spares);
+            dial_member(None, &cluster.endpoints[0], &[1]).await.expect("the member's own port needs no setting");
         }
     });
 }
@@ -129,13 +129,13 @@ impl Program for FewFiles {
 }
 
 #[test]
-fn a_full_member_closes_spare_connections_for_other_clients_and_declines_their_next_dials() {
+fn a_full_member_evicts_spare_connections_for_other_clients_and_declines_their_redials() {
     run(async {
         let cluster = Launcher::<FewFiles>::start(1).await;
         let at = &cluster.endpoints[0];
         let mut spares = Vec::new();
         let declined = loop {
-            match dial_wanting(None, at, &[1]).await {
+            match dial_member(None, at, &[1]).await {
                 Ok((spare, _)) => spares.push(spare),
                 Err(error) => break error.to_string(),
             }
@@ -147,10 +147,10 @@ fn a_full_member_closes_spare_connections_for_other_clients_and_declines_their_n
 
         let mut waiting = Vec::new();
         for _ in 0..50 {
-            let (service, _) = dial_wanting(None, at, &[]).await.expect("spare connections give way");
+            let (service, _) = dial_member(None, at, &[]).await.expect("spare connections give way");
             waiting.push(tokio::spawn(async move { service.fetch_mail(context(), Vec::new()).await }));
         }
-        dial_wanting(None, at, &[1]).await.expect_err("a spare connection displaces none");
+        dial_member(None, at, &[1]).await.expect_err("a spare connection displaces none");
         assert!(waiting.iter().all(|call| !call.is_finished()), "a connection with a call stays");
     });
 }
@@ -161,7 +161,7 @@ async fn promote(cluster: &Cluster, member: usize) {
         if primary == member {
             return Some(());
         }
-        let (operator, _) = dial_wanting(None, &cluster.endpoints[primary - 1], &[]).await.ok()?;
+        let (operator, _) = dial_member(None, &cluster.endpoints[primary - 1], &[]).await.ok()?;
         drop(call(operator.change_members(context(), MemberChange::Promote { member: member as u64 })).await);
         None
     })

@@ -33,7 +33,7 @@ pub(crate) fn start(rules: &str) -> (Secured, u16) {
     (Secured::start(cluster), ports[0])
 }
 
-fn used_up(quota: &str) -> String {
+fn quota_exceeded_message(quota: &str) -> String {
     format!(
         "the quota {quota} of the client {SHOP} has been reached; run 'lockctl usage' to see what is using it, or \
          raise the quota in the access rules"
@@ -47,7 +47,7 @@ impl Secured {
 }
 
 impl Client {
-    async fn refused_open(&self) -> Refusal {
+    async fn expect_open_rejected(&self) -> Refusal {
         let open = Open { nonce: 999, lease_ms: 60_000, identity: ClientIdentity::default() };
         call(self.service.open(context(), open)).await.expect("an answer").expect_err("refused")
     }
@@ -69,7 +69,7 @@ impl Client {
 }
 
 #[test]
-fn each_quota_refuses_only_its_identity_and_shows_in_the_usage_and_the_metrics() {
+fn each_quota_limits_only_its_identity_and_appears_in_usage_and_metrics() {
     run(async {
         let (secured, port) = start(RULES);
         let shop = secured.client(SHOP).await;
@@ -77,7 +77,7 @@ fn each_quota_refuses_only_its_identity_and_shows_in_the_usage_and_the_metrics()
         let session = shop.open(1).await;
         let second = shop.open(2).await;
         let third = secured.client(SHOP).await;
-        assert_eq!(third.refused_open().await, Refusal::Invalid(used_up("sessions = 2")));
+        assert_eq!(third.expect_open_rejected().await, Refusal::Invalid(quota_exceeded_message("sessions = 2")));
         assert_eq!(third.used("seats").await, 1, "a refused open takes no seat");
         assert_eq!(shop.open(2).await, second, "a repeated open needs no room");
 
@@ -89,8 +89,8 @@ fn each_quota_refuses_only_its_identity_and_shows_in_the_usage_and_the_metrics()
             let mark = SetMark { session, name, token, number, period, started_ms: 0, only_check: false };
             marks.push((token, shop.service.set_mark(context(), mark).await.expect("an answer")));
         }
-        assert_eq!(marks[1].1, Ok(Marked::LimitReached { limit: used_up("marks = 1") }));
-        let limit = used_up("lock-entries = 2");
+        assert_eq!(marks[1].1, Ok(Marked::LimitReached { limit: quota_exceeded_message("marks = 1") }));
+        let limit = quota_exceeded_message("lock-entries = 2");
         assert_eq!(shop.acquire(second, 1, "a/3").await, Ok(Outcome::LimitReached { limit: limit.clone() }));
         let value = LockValue::new("v".repeat(1000)).expect("a value");
         let publish = Publish { session, name: name("a/1"), token: marks[0].0, number: 1, value };
@@ -120,7 +120,7 @@ fn each_quota_refuses_only_its_identity_and_shows_in_the_usage_and_the_metrics()
         let while_it_waits = async {
             let listing = Listing::Permits { prefix: "a/".into(), after: None, watch: true };
             let refused = shop.service.list(context(), listing).await.expect("an answer");
-            assert_eq!(refused, Err(Refusal::Invalid(used_up("watches = 1"))));
+            assert_eq!(refused, Err(Refusal::Invalid(quota_exceeded_message("watches = 1"))));
             let own = shop.usage().await.identities.entries;
             let all = operator.usage().await.identities.entries;
             assert_eq!((&*all[0].identity, &all[1..]), ("mail", &own[..]));
@@ -146,18 +146,18 @@ fn each_quota_refuses_only_its_identity_and_shows_in_the_usage_and_the_metrics()
 }
 
 #[test]
-fn a_lower_quota_also_limits_a_client_without_rights() {
+fn a_lower_quota_also_limits_a_client_without_permissions() {
     run(async {
         let (secured, _) = start(RULES);
         let other = secured.client("other").await;
         other.open(1).await;
         other.open(2).await;
-        assert_matches!(other.refused_open().await, Refusal::Denied(_));
+        assert_matches!(other.expect_open_rejected().await, Refusal::Denied(_));
     });
 }
 
 #[test]
-fn a_client_that_no_rule_names_gets_few_sessions_and_cannot_use_that_of_another_uri() {
+fn a_client_that_matches_no_rule_gets_few_sessions_and_cannot_use_another_uris_session() {
     run(async {
         let (secured, _) = start(&RULES.replace("sessions = 2", "sessions = 100"));
         let session = secured.client(SHOP).await.open(1).await;
@@ -166,7 +166,7 @@ fn a_client_that_no_rule_names_gets_few_sessions_and_cannot_use_that_of_another_
             other.open(nonce).await;
         }
         let reason = "no access rule allows the client 'spiffe://example.org/shop' to open a session";
-        assert_eq!(other.refused_open().await, Refusal::Denied(reason.into()));
+        assert_eq!(other.expect_open_rejected().await, Refusal::Denied(reason.into()));
         assert_matches!(other.keep_alive(session).await, Err(Refusal::Denied(_)));
         assert_matches!(other.service.usage(context(), None).await, Ok(Err(Refusal::Denied(_))));
     });
@@ -200,7 +200,7 @@ fn after_its_rule_is_removed_a_waiter_leaves_the_queue_and_a_holder_can_release(
 }
 
 #[test]
-fn the_rules_of_the_guide_allow_its_first_example() {
+fn the_guides_access_rules_allow_its_first_example() {
     let guide = include_str!("../../../docs/operate/security.md");
     let word_after = |text| guide.split(text).nth(1).and_then(|rest| rest.split_whitespace().next()).expect("a word");
     let rules = test_cluster::manual::samples("docs/operate/security.md", "toml").concat();
@@ -216,7 +216,7 @@ fn the_rules_of_the_guide_allow_its_first_example() {
 }
 
 #[test]
-fn waiting_fetches_do_not_count_for_the_limit_on_calls() {
+fn pending_fetches_do_not_count_towards_the_call_limit() {
     run(async {
         let (secured, _) = start(RULES);
         let mail = secured.client("mail").await;
@@ -278,7 +278,7 @@ fn a_quiet_client_is_served_while_another_sends_full_batches_on_several_connecti
 }
 
 #[test]
-fn a_wrong_file_of_rules_shows_in_the_metrics_until_it_is_corrected() {
+fn an_invalid_rules_file_shows_in_the_metrics_until_it_is_fixed() {
     run(async {
         let (secured, port) = start(RULES);
         secured.client(SHOP).await.open(1).await;

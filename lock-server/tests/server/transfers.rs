@@ -32,7 +32,12 @@ impl User {
         User { session: client.open(nonce).await, client, number: 0 }
     }
 
-    async fn ask(&mut self, secured: &Secured, command: Command, ticket: TicketUse) -> Result<Outcome, Refusal> {
+    async fn send_command(
+        &mut self,
+        secured: &Secured,
+        command: Command,
+        ticket: TicketUse,
+    ) -> Result<Outcome, Refusal> {
         self.number += 1;
         let number = RequestNumber(self.number);
         let submission =
@@ -47,7 +52,7 @@ impl User {
         self.number += 1;
         let token = token(&self.client.acquire(self.session, self.number, lock).await?);
         let release = Command::Release { name: name(lock), token, requeue: None };
-        self.ask(secured, release, TicketUse::Transfer { secret: SECRET, within_ms }).await
+        self.send_command(secured, release, TicketUse::Transfer { secret: SECRET, within_ms }).await
     }
 }
 
@@ -77,10 +82,10 @@ fn a_parked_lock_survives_a_restart_without_its_secret_on_disk_and_the_rules_app
             assert_matches!(answer, Ok(AuxiliaryAnswer::Parked(page)) if page.entries.is_empty());
         }
         assert_matches!(secured.auxiliary(&mail.client, list("a/", None)).await, Err(Refusal::Denied(_)));
-        assert_matches!(mail.ask(&secured, acquire("a/1"), CLAIM).await, Ok(Outcome::Denied { .. }));
-        let token = token(&worker.ask(&secured, acquire("a/1"), CLAIM).await.expect("an outcome"));
+        assert_matches!(mail.send_command(&secured, acquire("a/1"), CLAIM).await, Ok(Outcome::Denied { .. }));
+        let token = token(&worker.send_command(&secured, acquire("a/1"), CLAIM).await.expect("an outcome"));
         let release = Command::Release { name: name("a/1"), token, requeue: None };
-        assert_matches!(worker.ask(&secured, release, CLAIM).await, Err(Refusal::Invalid(_)));
+        assert_matches!(worker.send_command(&secured, release, CLAIM).await, Err(Refusal::Invalid(_)));
     });
 }
 
@@ -112,15 +117,15 @@ fn a_transfer_and_a_claim_each_take_one_op() {
             assert!(ops.len() < 100, "{ops:?}");
             let release = Command::Release { name: name("a/1"), token: held, requeue: None };
             let transfer = TicketUse::Transfer { secret: SECRET, within_ms: 600_000 };
-            assert_eq!(user.ask(&secured, release, transfer).await, Ok(PARKED));
-            let claimed = token(&user.ask(&secured, acquire("a/1"), CLAIM).await.expect("an outcome"));
+            assert_eq!(user.send_command(&secured, release, transfer).await, Ok(PARKED));
+            let claimed = token(&user.send_command(&secured, acquire("a/1"), CLAIM).await.expect("an outcome"));
             ops.push(claimed.0 - std::mem::replace(&mut held, claimed).0);
         }
     });
 }
 
 #[test]
-fn an_acquire_of_a_ticket_is_denied_and_the_ticket_stays_valid_and_out_of_the_log() {
+fn acquiring_a_ticket_is_denied_and_the_ticket_stays_valid_and_out_of_the_log() {
     run(async {
         let (mut secured, _) = start("rule = [{ client = 'shop', may = ['acquire'] }]");
         let mut user = User::open(&secured, "shop", 1).await;
@@ -132,7 +137,7 @@ fn an_acquire_of_a_ticket_is_denied_and_the_ticket_stays_valid_and_out_of_the_lo
         assert_eq!(user.client.acquire(user.session, 3, &ticket).await, Ok(denied));
         assert_matches!(user.client.acquire(user.session, 4, "plt1_other").await, Ok(Outcome::Granted { .. }));
         user.number = 4;
-        assert_matches!(user.ask(&secured, acquire("a/1"), CLAIM).await, Ok(Outcome::Granted { .. }));
+        assert_matches!(user.send_command(&secured, acquire("a/1"), CLAIM).await, Ok(Outcome::Granted { .. }));
         secured.cluster.kill(1);
         assert_eq!(damage(&secured.cluster.data_dir(1), ticket.as_bytes()), 0);
         assert!(damage(&secured.cluster.data_dir(1), b"plt1_other") > 0, "the search finds other names");

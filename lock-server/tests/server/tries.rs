@@ -66,7 +66,7 @@ fn a_holder_that_fetches_only_notices_is_not_asked() {
         let grant = token(&holder.acquire("a").await);
         assert!(!is_in_use(&other.service, other.session, "a", Mode::Exclusive).await);
         other.acquire("a").await;
-        holder.hears_revoke("a", grant).await;
+        holder.wait_for_revoke("a", grant).await;
     });
 }
 
@@ -77,7 +77,7 @@ async fn reserve(secured: &Secured, lock: &str) {
 }
 
 #[test]
-fn l45_a_reserved_lock_is_in_use_except_for_a_borrower_and_a_client_without_the_right_to_it() {
+fn l45_a_reserved_lock_is_in_use_except_for_a_borrower_or_a_client_without_permission() {
     run(async {
         let (secured, _) = start(
             "rule = [

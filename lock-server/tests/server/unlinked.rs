@@ -6,7 +6,7 @@ use crate::cluster::metrics::{get, started, try_get, wait_for};
 use crate::cluster::{Client, run, token};
 
 #[test]
-fn members_whose_directories_are_deleted_say_so_and_keep_their_locks_through_a_rolling_restart() {
+fn members_report_deleted_directories_and_keep_their_locks_through_a_rolling_restart() {
     run(async {
         let (mut cluster, ports) = started(3).await;
         let mut holder = Client::open(&cluster, Duration::from_secs(600)).await;

@@ -37,14 +37,14 @@ fn answer(status: StatusCode, kind: &'static str, body: UnsyncBoxBody<Bytes, !>)
     answer
 }
 
-fn full(text: impl Into<Bytes>) -> UnsyncBoxBody<Bytes, !> {
+fn full_body(text: impl Into<Bytes>) -> UnsyncBoxBody<Bytes, !> {
     Full::new(text.into()).boxed_unsync()
 }
 
 /// Responds with a JSON object.
 pub(crate) fn json_answer(status: StatusCode, value: &impl Serialize) -> HttpAnswer {
     match serde_json::to_vec(value) {
-        Ok(text) => answer(status, "application/json", full(text)),
+        Ok(text) => answer(status, "application/json", full_body(text)),
         Err(error) => Problem::new(
             StatusCode::INTERNAL_SERVER_ERROR,
             format!("internal error: cannot encode the response as JSON ({error}); please report this bug"),
@@ -55,7 +55,7 @@ pub(crate) fn json_answer(status: StatusCode, value: &impl Serialize) -> HttpAns
 
 /// Responds with one of the web page's files.
 pub(crate) fn file(file: &'static File) -> HttpAnswer {
-    answer(StatusCode::OK, file.kind, full(file.text))
+    answer(StatusCode::OK, file.kind, full_body(file.text))
 }
 
 /// Streams server-sent events until the stream ends or the caller closes the connection.
@@ -70,7 +70,7 @@ pub(crate) fn events(events: impl Stream<Item = String> + Send + 'static) -> Htt
 
 /// Responds with plain text, for probes and for Prometheus.
 pub(crate) fn text(status: StatusCode, text: String) -> HttpAnswer {
-    answer(status, "text/plain; version=0.0.4; charset=utf-8", full(text))
+    answer(status, "text/plain; version=0.0.4; charset=utf-8", full_body(text))
 }
 
 /// Responds with a JSON object and status 200.
@@ -104,7 +104,7 @@ impl Problem {
 
     /// The error response for a change made without a session. A proxy can send a 503 too, so ours states explicitly
     /// that the change was not executed.
-    pub(crate) fn of_change(refusal: Refusal) -> Self {
+    pub(crate) fn from_change_refusal(refusal: Refusal) -> Self {
         match refusal {
             Refusal::Unavailable(reason) => Problem::unavailable(reason, "not_executed"),
             refusal => refusal.into(),
@@ -123,7 +123,7 @@ impl Problem {
 
 impl From<Problem> for HttpAnswer {
     fn from(problem: Problem) -> Self {
-        let mut answer = answer(problem.status, "application/json", full(problem.body.to_string()));
+        let mut answer = answer(problem.status, "application/json", full_body(problem.body.to_string()));
         answer.headers_mut().extend(problem.header.map(|header| *header));
         answer
     }

@@ -9,7 +9,7 @@ use lock_client::{
 };
 use serde_json::{Value, json};
 
-use crate::cluster::OTHER_ANSWER;
+use crate::cluster::UNEXPECTED_RESPONSE;
 
 /// Maximum number of chain steps, cycles, and holders or waiters per step in a response.
 const LISTED_MAX: usize = 100;
@@ -56,7 +56,7 @@ async fn holders(reader: &Operator, resource: &Resource) -> Result<Vec<SessionId
 /// the maximum time in ms for which it can still block the lock.
 pub(crate) async fn forced_holders(reader: &Operator, name: &LockName) -> Result<BTreeMap<SessionId, u64>, QueryError> {
     let QueryAnswer::Forced(grants) = reader.query(Query::Forced { name: name.clone() }).await? else {
-        return Err(QueryError::Refused(OTHER_ANSWER.to_owned()));
+        return Err(QueryError::Refused(UNEXPECTED_RESPONSE.to_owned()));
     };
     Ok(grants.into_iter().filter_map(|grant| Some((grant.session, grant.withheld_ms?))).collect())
 }

@@ -33,9 +33,11 @@ impl Change {
         cluster: &Cluster,
         send: impl FnOnce(Operator) -> Sending,
     ) -> Result<T, Problem> {
-        let reader = cluster.reader().map_err(|error| Problem::of_change(error.into()))?;
+        let reader = cluster.reader().map_err(|error| Problem::from_change_refusal(error.into()))?;
         let (answer, delivery) = Operator::track(send(reader)).await;
-        answer.map_err(|error| Problem::of_change(if delivery.is_in_doubt { self.unknown() } else { error.into() }))
+        answer.map_err(|error| {
+            Problem::from_change_refusal(if delivery.is_in_doubt { self.unknown() } else { error.into() })
+        })
     }
 
     /// Interprets the error of a call that may have been sent.

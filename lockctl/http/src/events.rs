@@ -21,18 +21,18 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use crate::answers::event;
 use crate::cluster::Cluster;
 use crate::listed::{self, ListedLock, ListedSemaphore};
-use crate::requests::Names;
+use crate::requests::NameFilter;
 
 /// Delay before asking the cluster for changes again.
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Maximum time that an event stream may go without data.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
 /// Maximum number of concurrent observers. The service keeps a list of locks for each of them.
 pub(crate) const OBSERVERS_MAX: usize = 100;
 
 /// What an observer follows.
-pub(crate) struct Followed {
-    pub(crate) names: Names,
+pub(crate) struct WatchTarget {
+    pub(crate) names: NameFilter,
     pub(crate) of_semaphores: bool,
     /// If false, the observer only gets an event when the holders change.
     pub(crate) has_waiters: bool,
@@ -41,7 +41,7 @@ pub(crate) struct Followed {
 /// The event stream for one observer, which holds one of the [`OBSERVERS_MAX`] permits.
 pub(crate) fn follow(
     cluster: Arc<Cluster>,
-    followed: Followed,
+    followed: WatchTarget,
     permit: OwnedSemaphorePermit,
 ) -> impl Stream<Item = String> + Send + 'static {
     let contact = Contact::Awaited(Instant::now() + cluster.lease - lease_margin(cluster.lease));
@@ -63,7 +63,7 @@ enum Contact {
 
 struct Events {
     cluster: Arc<Cluster>,
-    followed: Followed,
+    followed: WatchTarget,
     source: Option<Source>,
     contact: Contact,
     _permit: OwnedSemaphorePermit,
@@ -78,7 +78,7 @@ impl Events {
         })
     }
 
-    fn silent(&mut self) -> String {
+    fn report_silence(&mut self) -> String {
         self.contact = Contact::Silent;
         event("silent", &json!({ "error": "the cluster is not responding, so the locks may have changed" }))
     }
@@ -91,13 +91,13 @@ impl Events {
                 return event("resumed", &json!({}));
             }
             let Some(source) = &mut self.source else {
-                let Some(reader) = self.wait_for_connection().await else { return self.silent() };
+                let Some(reader) = self.wait_for_connection().await else { return self.report_silence() };
                 self.source = Some(Source::new(&reader, &self.followed));
                 continue;
             };
 
             let event = match source.next(&self.cluster, &self.followed).await {
-                Ok(news) => self.on_news(news),
+                Ok(news) => self.on_update(news),
                 Err(error) => self.on_watch_failed(error).await,
             };
             if let Some(event) = event {
@@ -110,28 +110,28 @@ impl Events {
     async fn wait_for_connection(&self) -> Option<Operator> {
         match self.contact {
             // The observer already knows about the outage.
-            Contact::Silent => Some(self.cluster.connected().await),
-            Contact::Awaited(until) => timeout_at(until, self.cluster.connected()).await.ok(),
+            Contact::Silent => Some(self.cluster.wait_for_reader().await),
+            Contact::Awaited(until) => timeout_at(until, self.cluster.wait_for_reader()).await.ok(),
             Contact::Current | Contact::Resuming => self.cluster.reader().ok(),
         }
     }
 
     /// Updates the contact, and returns the event for the observer, if there is one. Each outage causes one `silent`
     /// and one `resumed`.
-    fn on_news(&mut self, news: News) -> Option<String> {
+    fn on_update(&mut self, news: WatchUpdate) -> Option<String> {
         let was_silent = self.contact == Contact::Silent;
         match news {
-            News::State(state) => {
+            WatchUpdate::State(state) => {
                 self.contact = if was_silent { Contact::Resuming } else { Contact::Current };
                 Some(state)
             }
-            News::Change(change) => Some(change),
-            News::Silent if !was_silent => Some(self.silent()),
-            News::Resumed if was_silent => {
+            WatchUpdate::Change(change) => Some(change),
+            WatchUpdate::Silent if !was_silent => Some(self.report_silence()),
+            WatchUpdate::Resumed if was_silent => {
                 self.contact = Contact::Resuming;
                 None
             }
-            News::Silent | News::Resumed | News::Other => None,
+            WatchUpdate::Silent | WatchUpdate::Resumed | WatchUpdate::Other => None,
         }
     }
 
@@ -140,10 +140,10 @@ impl Events {
         self.source = None;
         // The observer still relies on its state, so tell it without waiting for the retry delay.
         if self.contact == Contact::Current {
-            return Some(self.silent());
+            return Some(self.report_silence());
         }
 
-        sleep(RETRY_PAUSE).await;
+        sleep(RETRY_DELAY).await;
         match error {
             // The service's session has ended, and a new one is opened automatically.
             QueryError::Closed => None,
@@ -159,7 +159,7 @@ enum Source {
 }
 
 /// What a watch reports, with the event for the observer.
-enum News {
+enum WatchUpdate {
     State(String),
     Change(String),
     Silent,
@@ -168,29 +168,29 @@ enum News {
 }
 
 impl Source {
-    fn new(reader: &Operator, Followed { names, of_semaphores, .. }: &Followed) -> Self {
+    fn new(reader: &Operator, WatchTarget { names, of_semaphores, .. }: &WatchTarget) -> Self {
         if *of_semaphores {
             return Source::Semaphores(reader.watch_semaphores(names.prefix()), BTreeMap::new());
         }
-        let exact = if let Names::Exact(name) = names { reader.watch_exact(name.as_str()).ok() } else { None };
+        let exact = if let NameFilter::Exact(name) = names { reader.watch_exact(name.as_str()).ok() } else { None };
         Source::Locks(exact.unwrap_or_else(|| reader.watch(names.prefix())), WatchedState::default())
     }
 
-    async fn next(&mut self, cluster: &Cluster, followed: &Followed) -> Result<News, QueryError> {
+    async fn next(&mut self, cluster: &Cluster, followed: &WatchTarget) -> Result<WatchUpdate, QueryError> {
         Ok(match self {
-            Source::Locks(watch, state) => of_locks(watch.next().await?, state, cluster, followed.has_waiters),
-            Source::Semaphores(watch, state) => of_semaphores(watch.next().await?, state, followed),
+            Source::Locks(watch, state) => from_locks(watch.next().await?, state, cluster, followed.has_waiters),
+            Source::Semaphores(watch, state) => from_semaphores(watch.next().await?, state, followed),
         })
     }
 }
 
-fn of_locks(next: WatchEvent, state: &mut WatchedState, cluster: &Cluster, has_waiters: bool) -> News {
+fn from_locks(next: WatchEvent, state: &mut WatchedState, cluster: &Cluster, has_waiters: bool) -> WatchUpdate {
     let list = |lock| ListedLock::new(lock, |session| cluster.is_caller(session)).with_waiters(has_waiters);
     match next {
         WatchEvent::State(current) => {
             *state = current;
             let locks: Vec<_> = state.locks.values().cloned().map(list).collect();
-            News::State(event("state", &json!({ "op": state.op, "locks": locks })))
+            WatchUpdate::State(event("state", &json!({ "op": state.op, "locks": locks })))
         }
         WatchEvent::Change(change) => {
             let holders = |state: &WatchedState| {
@@ -199,18 +199,22 @@ fn of_locks(next: WatchEvent, state: &mut WatchedState, cluster: &Cluster, has_w
             let before = (!has_waiters).then(|| holders(state));
             state.apply(&change);
             if before.is_some_and(|before| before == holders(state)) {
-                return News::Other;
+                return WatchUpdate::Other;
             }
             let lock = list(state.locks.get(&change.name).cloned().unwrap_or_else(|| WatchedLock::free(change.name)));
-            News::Change(event("lock", &json!({ "op": change.op, "lock": lock })))
+            WatchUpdate::Change(event("lock", &json!({ "op": change.op, "lock": lock })))
         }
-        WatchEvent::Silent => News::Silent,
-        WatchEvent::Resumed => News::Resumed,
-        _ => News::Other,
+        WatchEvent::Silent => WatchUpdate::Silent,
+        WatchEvent::Resumed => WatchUpdate::Resumed,
+        _ => WatchUpdate::Other,
     }
 }
 
-fn of_semaphores(next: SemaphoreEvent, state: &mut BTreeMap<LockName, SemaphoreEntry>, followed: &Followed) -> News {
+fn from_semaphores(
+    next: SemaphoreEvent,
+    state: &mut BTreeMap<LockName, SemaphoreEntry>,
+    followed: &WatchTarget,
+) -> WatchUpdate {
     let names = &followed.names;
     let list = |semaphore| ListedSemaphore::from(semaphore).with_waiters(followed.has_waiters);
     match next {
@@ -218,7 +222,7 @@ fn of_semaphores(next: SemaphoreEvent, state: &mut BTreeMap<LockName, SemaphoreE
             *state =
                 semaphores.into_iter().filter(|it| names.admits(&it.name)).map(|it| (it.name.clone(), it)).collect();
             let semaphores: Vec<_> = state.values().cloned().map(list).collect();
-            News::State(event("state", &json!({ "op": op, "semaphores": semaphores })))
+            WatchUpdate::State(event("state", &json!({ "op": op, "semaphores": semaphores })))
         }
         SemaphoreEvent::Change(change) if names.admits(&change.permit.name) => {
             let name = change.permit.name.clone();
@@ -226,17 +230,20 @@ fn of_semaphores(next: SemaphoreEvent, state: &mut BTreeMap<LockName, SemaphoreE
             let holders_before = semaphore.holders.len();
             listed::apply(&mut semaphore, change.permit, change.change.is_end());
             let news = if followed.has_waiters || semaphore.holders.len() != holders_before {
-                News::Change(event("semaphore", &json!({ "op": change.op, "semaphore": list(semaphore.clone()) })))
+                WatchUpdate::Change(event(
+                    "semaphore",
+                    &json!({ "op": change.op, "semaphore": list(semaphore.clone()) }),
+                ))
             } else {
-                News::Other
+                WatchUpdate::Other
             };
             if semaphore.holders.len() + semaphore.waiters.len() > 0 {
                 state.insert(name, semaphore);
             }
             news
         }
-        SemaphoreEvent::Silent => News::Silent,
-        SemaphoreEvent::Resumed => News::Resumed,
-        _ => News::Other,
+        SemaphoreEvent::Silent => WatchUpdate::Silent,
+        SemaphoreEvent::Resumed => WatchUpdate::Resumed,
+        _ => WatchUpdate::Other,
     }
 }

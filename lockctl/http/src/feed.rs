@@ -14,12 +14,12 @@ use crate::Backend;
 use crate::overview::Overview;
 
 /// Interval between queries to the members.
-const STATUS_PAUSE: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// An overview up to this age still counts as current.
-const FRESH: Duration = Duration::from_millis(500);
+const OVERVIEW_AGE_MAX: Duration = Duration::from_millis(500);
 
 /// How long a member's version is cached, as long as the member keeps responding.
-const ABOUT_KEPT: Duration = Duration::from_secs(10);
+const ABOUT_CACHE_TTL: Duration = Duration::from_secs(10);
 /// Timeout for the version query.
 const ABOUT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -31,12 +31,12 @@ pub(crate) struct Status {
 }
 
 impl Status {
-    async fn ask(backend: &mut impl Backend, before: &Status) -> Status {
+    async fn query(backend: &mut impl Backend, before: &Status) -> Status {
         let overview = backend.overview().await;
         let backend = &*backend;
         let reachable = overview.members.iter().filter(|member| member.role != Role::Unreachable);
         let abouts = reachable.map(|member| async move {
-            let about = match before.abouts.get(&member.address).filter(|(at, _)| at.elapsed() < ABOUT_KEPT) {
+            let about = match before.abouts.get(&member.address).filter(|(at, _)| at.elapsed() < ABOUT_CACHE_TTL) {
                 Some(known) => known.clone(),
                 None => (Instant::now(), timeout(ABOUT_TIMEOUT, backend.about(&member.address)).await.ok().flatten()),
             };
@@ -87,9 +87,9 @@ impl Feed {
             let mut status = Status::default();
             loop {
                 feed.wanted.notified().await;
-                status = Status::ask(&mut backend, &status).await;
+                status = Status::query(&mut backend, &status).await;
                 feed.status.send_replace(Some((Instant::now(), status.clone())));
-                sleep(STATUS_PAUSE).await;
+                sleep(POLL_INTERVAL).await;
             }
         }));
         feed
@@ -98,7 +98,7 @@ impl Feed {
     /// The current state of the cluster.
     pub(crate) async fn status(&self) -> Status {
         let mut news = self.status.subscribe();
-        if news.borrow().as_ref().is_none_or(|(at, _)| at.elapsed() >= FRESH) {
+        if news.borrow().as_ref().is_none_or(|(at, _)| at.elapsed() >= OVERVIEW_AGE_MAX) {
             self.wanted.notify_one();
             // The channel cannot close, because `self` owns its sender.
             drop(news.changed().await);

@@ -13,9 +13,9 @@ use crate::requests::HistoryRequest;
 use crate::sessions::Refusal;
 
 /// Maximum number of history queries in flight.
-const QUESTIONS_MAX: usize = 2;
+const QUERIES_IN_FLIGHT_MAX: usize = 2;
 /// How long any other request waits for its turn.
-const TURN_WAIT: Duration = Duration::from_secs(5);
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Answer = BoxFuture<'static, Result<History, HistoryError>>;
 
@@ -27,13 +27,13 @@ pub(crate) struct HistoryReader {
 
 impl HistoryReader {
     pub(crate) fn new(backend: impl Backend) -> Self {
-        let ask = move |request| -> Answer { Box::pin(ask_members(backend.clone(), request)) };
-        HistoryReader { ask: Box::new(ask), turns: Semaphore::new(QUESTIONS_MAX) }
+        let ask = move |request| -> Answer { Box::pin(query_members(backend.clone(), request)) };
+        HistoryReader { ask: Box::new(ask), turns: Semaphore::new(QUERIES_IN_FLIGHT_MAX) }
     }
 
     pub(crate) async fn read(&self, request: HistoryRequest) -> Result<History, Refusal> {
         let busy = |_| Refusal::Limit("too many history queries are running; retry later".to_owned());
-        let _turn = timeout(TURN_WAIT, self.turns.acquire()).await.map_err(busy)?;
+        let _turn = timeout(QUEUE_TIMEOUT, self.turns.acquire()).await.map_err(busy)?;
         (self.ask)(request).await.map_err(|error| match error {
             HistoryError::Denied(reason) => Refusal::Denied(reason),
             error => Refusal::Unavailable(error.to_string()),
@@ -41,7 +41,7 @@ impl HistoryReader {
     }
 }
 
-async fn ask_members(backend: impl Backend, request: HistoryRequest) -> Result<History, HistoryError> {
+async fn query_members(backend: impl Backend, request: HistoryRequest) -> Result<History, HistoryError> {
     let HistoryRequest { query, mut filter, skips_to_wait } = request;
     if skips_to_wait {
         // This is the only order in which the members ignore holds. It returns just one wait per name, so it cannot
@@ -68,10 +68,11 @@ mod tests {
     use crate::requests::Input;
 
     #[tokio::test]
-    async fn a_request_is_refused_while_too_many_questions_stay_open() {
-        let reader = HistoryReader { ask: Box::new(|_| Box::pin(pending())), turns: Semaphore::new(QUESTIONS_MAX) };
+    async fn a_request_is_rejected_while_too_many_queries_are_in_flight() {
+        let reader =
+            HistoryReader { ask: Box::new(|_| Box::pin(pending())), turns: Semaphore::new(QUERIES_IN_FLIGHT_MAX) };
         let read = |_| Box::pin(reader.read(Input { query: "", body: &[] }.history().expect("valid")));
-        let (answer, index, _) = select_all((0..=QUESTIONS_MAX).map(read)).await;
-        assert!(matches!(answer, Err(Refusal::Limit(_))) && index == QUESTIONS_MAX);
+        let (answer, index, _) = select_all((0..=QUERIES_IN_FLIGHT_MAX).map(read)).await;
+        assert!(matches!(answer, Err(Refusal::Limit(_))) && index == QUERIES_IN_FLIGHT_MAX);
     }
 }

@@ -12,9 +12,9 @@ use rustls::{CertificateError, Error, RootCertStore, ServerConfig};
 
 /// How long before a certificate expires we start to warn. For a short-lived certificate, it is a quarter of its
 /// lifetime.
-const WARNING_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
+const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
 /// The last second of the year 9999, which is the latest date that a certificate can contain.
-const LAST_S: u64 = 253_402_300_799;
+const CERTIFICATE_DATE_MAX_S: u64 = 253_402_300_799;
 
 /// A certificate with its key.
 #[derive(Clone, Debug)]
@@ -54,7 +54,7 @@ impl Certificate {
         let life = end.duration_since(start).unwrap_or_default();
         let left = end.duration_since(now).unwrap_or_default();
         let verb = if left.is_zero() { "expired" } else { "expires" };
-        (left <= WARNING_BEFORE.min(life / 4))
+        (left <= EXPIRY_WARNING_PERIOD.min(life / 4))
             .then(|| format!("the HTTPS certificate {verb} at {}; renew it", format_rfc3339_seconds(end)))
     }
 }
@@ -74,5 +74,5 @@ fn validity(certificate: &CertificateDer<'static>) -> Result<RangeInclusive<Syst
         };
         UNIX_EPOCH + Duration::from_secs(time.as_secs())
     };
-    Ok(nearest_valid(0)..=nearest_valid(LAST_S))
+    Ok(nearest_valid(0)..=nearest_valid(CERTIFICATE_DATE_MAX_S))
 }

@@ -60,7 +60,7 @@ use lock_client::{About, LockClient, Operator};
 pub use crate::numbers::id_or_token;
 pub use crate::overview::{MemberState, Overview};
 pub use crate::server::{Server, Settings, StartError};
-pub use crate::service::TAKE_LEASE_MAX;
+pub use crate::service::REQUEST_LEASE_MAX;
 pub use crate::time_span::time_span;
 
 /// How the service reaches the cluster and the operator. Implemented by the binary that starts the service.

@@ -42,7 +42,7 @@ pub(crate) struct ListedHolder {
 
 impl ListedHolder {
     /// The holder of a job's lock. It must be using the lock, because it did not give it up when asked.
-    pub(crate) fn of_job(holder: Holder, value: Option<LockValue>) -> Self {
+    pub(crate) fn for_job(holder: Holder, value: Option<LockValue>) -> Self {
         ListedHolder { holder, usage: Usage::InUse, value, blocked_ms: None }
     }
 }
@@ -58,7 +58,7 @@ pub(crate) struct ListedLock {
 
 /// A holder with the name of its lock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(crate) struct HolderOf {
+pub(crate) struct NamedHolder {
     lock: LockName,
     #[serde(flatten)]
     holder: ListedHolder,
@@ -89,8 +89,8 @@ impl ListedLock {
         self
     }
 
-    pub(crate) fn into_holders(self) -> impl Iterator<Item = HolderOf> {
-        self.holders.into_iter().map(move |holder| HolderOf { lock: self.name.clone(), holder })
+    pub(crate) fn into_holders(self) -> impl Iterator<Item = NamedHolder> {
+        self.holders.into_iter().map(move |holder| NamedHolder { lock: self.name.clone(), holder })
     }
 }
 

@@ -1,7 +1,7 @@
 //! Parses integers in the various forms in which applications write them.
 
 /// The largest integer that a floating-point number can represent exactly.
-const EXACT_MAX: f64 = (1u64 << 53) as f64;
+const EXACT_INTEGER_MAX: f64 = (1u64 << 53) as f64;
 
 /// Parses the id of a reservation or session, or a fencing token.
 ///
@@ -32,7 +32,7 @@ pub(crate) fn whole_number(text: &str) -> Option<u64> {
         return Some(number);
     }
     let number: f64 = text.parse().ok()?;
-    let is_whole = number.fract() == 0.0 && (0.0..=EXACT_MAX).contains(&number);
+    let is_whole = number.fract() == 0.0 && (0.0..=EXACT_INTEGER_MAX).contains(&number);
     is_whole.then_some(number as u64)
 }
 
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_that_lacks_digits_or_is_no_whole_number_is_refused() {
+    fn an_id_that_lacks_digits_or_is_not_an_integer_is_rejected() {
         for text in ["1.7988597662402e+15", "1.79885976624015E+15", "1.79886e15", "179885976624015e1", "1e+06"] {
             assert!(id_or_token(text).expect_err(text).contains("may have been rounded"), "{text}");
         }

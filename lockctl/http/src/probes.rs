@@ -43,7 +43,7 @@ impl Probes {
         match probe {
             // Getting here proves that the thread that serves callers is responsive.
             Probe::Health => text(StatusCode::OK, "ok\n".to_owned()),
-            Probe::Readiness => match obstacle(service, secrets) {
+            Probe::Readiness => match not_ready_reason(service, secrets) {
                 Some(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
                 None => text(StatusCode::OK, "ready\n".to_owned()),
             },
@@ -54,7 +54,7 @@ impl Probes {
     /// Returns all metrics in the Prometheus text format. No label contains user-supplied text.
     fn metrics(&self, service: &Service, secrets: &Secrets) -> String {
         let counts = service.look(Sessions::counts);
-        let is_ready = obstacle(service, secrets).is_none();
+        let is_ready = not_ready_reason(service, secrets).is_none();
         let rejected = secrets.rejections().map(|(file, why)| (file, u8::from(why.is_some())));
 
         let mut page = Page::new("plumeria_http");
@@ -78,7 +78,7 @@ impl Probes {
 }
 
 /// The reason, if any, why a new caller would be unable to acquire a lock.
-fn obstacle(service: &Service, secrets: &Secrets) -> Option<&'static str> {
+fn not_ready_reason(service: &Service, secrets: &Secrets) -> Option<&'static str> {
     if service.look(Sessions::is_stopping) {
         Some("the service is stopping")
     } else if secrets.certificate().is_some_and(|it| !it.validity.contains(&SystemTime::now())) {

@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operator_command_needs_the_token_and_elsewhere_every_request_does() {
+    fn operator_commands_need_the_token_and_on_a_non_local_address_all_requests_do() {
         let with = |authorization| Headers { authorization: Some(authorization), ..LOCAL };
         assert_eq!(check(false, LOCAL, true), Err(Refused::NoToken));
         assert_eq!(check(false, with("Bearer secreT"), true), Err(Refused::NoToken));

@@ -77,7 +77,7 @@ pub(crate) struct File {
 const HTML: File = File { kind: "text/html; charset=utf-8", text: include_str!("../page/index.html") };
 const STYLE: File = File { kind: "text/css; charset=utf-8", text: include_str!("../page/style.css") };
 const HISTORY_STYLE: File = File { text: include_str!("../page/history.css"), ..STYLE };
-const DESCRIPTION: File = File { kind: "application/json", text: include_str!("../openapi.json") };
+const OPENAPI_SPEC: File = File { kind: "application/json", text: include_str!("../openapi.json") };
 const ICON: File = File { kind: "image/svg+xml", text: include_str!("../page/icon.svg") };
 
 const fn script(text: &'static str) -> File {
@@ -121,7 +121,7 @@ const ROUTES: &[(&str, &str, Route)] = &[
     ("GET", "/", Route::Page(&HTML)),
     ("GET", "/style.css", Route::Page(&STYLE)),
     ("GET", "/history.css", Route::Page(&HISTORY_STYLE)),
-    ("GET", "/openapi.json", Route::Page(&DESCRIPTION)),
+    ("GET", "/openapi.json", Route::Page(&OPENAPI_SPEC)),
     ("GET", "/icon.svg", Route::Page(&ICON)),
     ("GET", "/page.js", Route::Page(&script(include_str!("../page/page.js")))),
     ("GET", "/common.js", Route::Page(&script(include_str!("../page/common.js")))),
@@ -167,8 +167,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_description_has_exactly_the_routes_of_the_api() {
-        let description: serde_json::Value = serde_json::from_str(DESCRIPTION.text).expect("JSON");
+    fn the_openapi_spec_lists_exactly_the_api_routes() {
+        let description: serde_json::Value = serde_json::from_str(OPENAPI_SPEC.text).expect("JSON");
         let paths = description["paths"].as_object().expect("paths");
         let described = paths.iter().flat_map(|(path, methods)| {
             let methods = methods.as_object().expect("methods").keys();
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_path_with_another_method_names_the_methods_that_it_has() {
+    fn a_request_with_the_wrong_method_is_told_the_allowed_methods() {
         assert_eq!(find("PUT", "/v1/session"), Ok(Route::OfSession(SessionRoute::Renew)));
         assert_eq!(find("HEAD", "/v1/status"), Ok(Route::Read(ReadRoute::Status)));
         assert_eq!(find("PATCH", "/v1/locks"), Err(NoRoute::Method(vec!["POST", "PUT", "DELETE", "GET"])));

@@ -13,7 +13,7 @@ use crate::Backend;
 use crate::sessions::Refusal;
 
 /// Minimum interval between queries to the primary.
-const PAUSE: Duration = Duration::from_secs(2);
+const QUERY_INTERVAL_MIN: Duration = Duration::from_secs(2);
 /// A request waits for a refresh if the last result is older than this.
 const AGE_MAX: Duration = Duration::from_secs(10);
 /// Timeout for that wait, so that a hung member does not hold up requests.
@@ -44,7 +44,7 @@ impl Scope {
                     None => Arc::clone(&asking.known.borrow().0),
                 };
                 asking.known.send_replace((prefixes, Some(Instant::now())));
-                sleep(PAUSE).await;
+                sleep(QUERY_INTERVAL_MIN).await;
             }
         }));
         scope
@@ -59,7 +59,7 @@ impl Scope {
     }
 
     /// Like [`Scope::prefixes`], but rejects a name outside them, which would otherwise look unused.
-    pub(crate) async fn around(&self, name: &str) -> Result<Prefixes, Refusal> {
+    pub(crate) async fn prefixes_if_in_scope(&self, name: &str) -> Result<Prefixes, Refusal> {
         let prefixes = Some(self.prefixes().await).filter(|all| all.iter().any(|prefix| name.starts_with(prefix)));
         prefixes.ok_or_else(|| {
             Refusal::Denied(format!("no access rule allows the service to list '{name}'; ask an operator to add one"))

@@ -55,7 +55,7 @@ impl Secrets {
     }
 
     /// Reloads the files even if they appear unchanged.
-    pub(crate) fn read_again(&self) {
+    pub(crate) fn reload(&self) {
         if let Some(token) = &self.token {
             token.current(true);
         }

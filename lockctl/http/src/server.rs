@@ -160,7 +160,7 @@ impl Server {
     /// files change.
     pub fn reloader(&self) -> impl Fn() + Send + use<> {
         let secrets = Arc::clone(&self.secrets);
-        move || secrets.read_again()
+        move || secrets.reload()
     }
 
     /// Serves requests until `stop` resolves and the callers have finished. Run it on a single-threaded runtime. It
@@ -196,7 +196,7 @@ impl Server {
             () = http::serve(listener, limits, tls, move |request| Arc::clone(&api).answer(request)) => {}
             () = probes => {}
             () = report_warnings(&secrets, &backend) => {}
-            () = async { stop.await; running.let_callers_finish(settings.stop_timeout, &backend).await } => {}
+            () = async { stop.await; running.drain(settings.stop_timeout, &backend).await } => {}
         }
         drop(running);
         let closed = async {
@@ -220,7 +220,7 @@ struct Running {
 impl Running {
     /// Starts a graceful shutdown, and waits up to `limit` until no session holds or waits for a lock. The service
     /// keeps handling requests in the meantime.
-    async fn let_callers_finish(&self, limit: Duration, backend: &impl Backend) {
+    async fn drain(&self, limit: Duration, backend: &impl Backend) {
         self.service.decide(Sessions::stop);
         let counts = || self.service.look(Sessions::counts);
         if counts().busy > 0 && !limit.is_zero() {

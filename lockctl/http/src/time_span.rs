@@ -8,12 +8,12 @@ use jiff::{Timestamp, ZonedDateTime};
 use wire::input;
 
 /// Length of a span that has no start.
-const DEFAULT_MS: u64 = 24 * 3600 * 1000;
+const DEFAULT_SPAN_MS: u64 = 24 * 3600 * 1000;
 /// The end of an open-ended span, which is the end of the year 9000. The members' clocks may be ahead of the client's.
 const OPEN_END_MS: u64 = 221_876_928_000_000;
 
 /// A time as the user typed it.
-enum Typed {
+enum TimeInput {
     Instant(Timestamp),
     /// A date and time in the local time zone.
     Local(DateTime),
@@ -64,7 +64,7 @@ pub fn time_span(since: Option<&str>, until: Option<&str>, now: &ZonedDateTime) 
 
     let start_ms = match start {
         Some(start) => unix_ms(start),
-        None => unix_ms(latest_start(end, now)).saturating_sub(DEFAULT_MS),
+        None => unix_ms(latest_start(end, now)).saturating_sub(DEFAULT_SPAN_MS),
     };
     Ok((start_ms, end.map_or(OPEN_END_MS, unix_ms)))
 }
@@ -81,15 +81,15 @@ fn latest_start(end: Option<Timestamp>, now: &ZonedDateTime) -> Timestamp {
 
 /// Converts the typed start and end into instants, choosing missing dates as described in [`time_span`].
 fn resolve(
-    since: Option<Typed>,
-    until: Option<Typed>,
+    since: Option<TimeInput>,
+    until: Option<TimeInput>,
     now: &ZonedDateTime,
 ) -> Result<(Option<Timestamp>, Option<Timestamp>), jiff::Error> {
     let zone = now.time_zone();
 
     // An end without a date comes after the start, as in "from 23:00 to 01:00".
     if let Some(since) = &since
-        && let Some(Typed::TimeOfDay(end_time)) = until
+        && let Some(TimeInput::TimeOfDay(end_time)) = until
     {
         let start = resolve_backward(since, now.timestamp(), zone, Bound::Start)?;
         let end = first_end_after(start, end_time, zone)?;
@@ -107,11 +107,16 @@ fn resolve(
 }
 
 /// Returns the instant for a typed time. A time without a date resolves to its last occurrence up to `limit`.
-fn resolve_backward(typed: &Typed, limit: Timestamp, zone: &TimeZone, bound: Bound) -> Result<Timestamp, jiff::Error> {
+fn resolve_backward(
+    typed: &TimeInput,
+    limit: Timestamp,
+    zone: &TimeZone,
+    bound: Bound,
+) -> Result<Timestamp, jiff::Error> {
     match *typed {
-        Typed::Instant(instant) => Ok(instant),
-        Typed::Local(local) => instant(zone, local, bound),
-        Typed::TimeOfDay(time) => {
+        TimeInput::Instant(instant) => Ok(instant),
+        TimeInput::Local(local) => instant(zone, local, bound),
+        TimeInput::TimeOfDay(time) => {
             let same_day = zone.to_datetime(limit).date().to_datetime(time);
             let has_occurred = instant(zone, same_day, Bound::Start)? <= limit;
             let local = if has_occurred { same_day } else { same_day.yesterday()? };
@@ -137,17 +142,17 @@ fn instant(zone: &TimeZone, local: DateTime, bound: Bound) -> Result<Timestamp, 
 }
 
 /// Parses one of the forms listed in [`time_span`]. Returns `None` for anything else.
-fn parse(typed: &str, now: &ZonedDateTime) -> Option<Typed> {
+fn parse(typed: &str, now: &ZonedDateTime) -> Option<TimeInput> {
     let typed = typed.trim();
     if let Ok(instant) = typed.parse() {
-        return Some(Typed::Instant(instant));
+        return Some(TimeInput::Instant(instant));
     }
     let text = typed.to_lowercase();
     if text == "now" {
-        return Some(Typed::Instant(now.timestamp()));
+        return Some(TimeInput::Instant(now.timestamp()));
     }
     if let Some(time) = time_of_day(&text) {
-        return Some(Typed::TimeOfDay(time));
+        return Some(TimeInput::TimeOfDay(time));
     }
 
     // After a numeric date, the time may be preceded by ISO 8601's T. The t in "today" and "yesterday" is not a
@@ -156,10 +161,10 @@ fn parse(typed: &str, now: &ZonedDateTime) -> Option<Typed> {
     let is_separator = |character: char| character.is_whitespace() || (starts_with_digit && character == 't');
     let (day, time) = text.split_once(is_separator).unwrap_or((&text, "0:00"));
     if let Some(date) = parse_day(day, now) {
-        return Some(Typed::Local(date.to_datetime(time_of_day(time)?)));
+        return Some(TimeInput::Local(date.to_datetime(time_of_day(time)?)));
     }
 
-    Some(Typed::Instant(now.timestamp().checked_sub(parse_age(typed)?).ok()?))
+    Some(TimeInput::Instant(now.timestamp().checked_sub(parse_age(typed)?).ok()?))
 }
 
 /// Parses `2h`, `2h ago` or `-2h`, which all mean the same.
@@ -209,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_read_as_people_type_them() {
+    fn times_are_parsed_in_the_forms_that_people_type() {
         for (since, until, expected) in [
             ("-", "-", "24 09:00 -"),
             ("02:00", "04:00", "25 02:00 25 04:00"),
@@ -246,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn random_texts_give_an_ordered_span_or_an_error() {
+    fn random_input_gives_an_ordered_span_or_an_error() {
         let parts =
             ["9999-12-31", "1000-01-01", "23:59", "1:30", " ", "t", "z", "-", "9999", "y", "h", "today", "İ", "pm"];
         let mut random = StdRng::seed_from_u64(1);

@@ -56,7 +56,7 @@ pub(crate) struct Acquired {
 }
 
 /// Whether this process is the background process of an `acquire`.
-pub(crate) fn is_this_process() -> bool {
+pub(crate) fn is_background_process() -> bool {
     std::env::var_os(HOLDS_FOR).is_some()
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn hold(options: &Acquire, common: &Common) -> Result<u8, Failure> {
     }
     signals::block()?;
     let endpoints = common.endpoints.iter().map(absolute).collect::<std::io::Result<_>>().map_err(cannot)?;
-    descriptors::leave_caller().map_err(cannot)?;
+    descriptors::detach_from_caller().map_err(cannot)?;
     descriptors::check()?;
     // Terminal signals such as Ctrl-C are meant for the processes that use the terminal.
     setsid().map_err(|error| cannot(error.into()))?;
@@ -90,7 +90,7 @@ fn absolute(endpoint: &Endpoint) -> std::io::Result<Endpoint> {
 /// SIGTERM arrives. Then releases it, and tells any waiting `lockctl release` whether the lock was held throughout.
 async fn hold_until_released(options: &Acquire, common: &Common) -> Result<u8, Failure> {
     let mut signals = Signals::listen().map_err(cannot)?;
-    let mut front = Front::connect().map_err(cannot)?;
+    let mut front = ForegroundProcess::connect().map_err(cannot)?;
     let owner = options.pid;
     let name = &options.name;
     let watched = WatchedOwner::open(owner)?;
@@ -98,7 +98,7 @@ async fn hold_until_released(options: &Acquire, common: &Common) -> Result<u8, F
     // An owner must not wait for a lock that it has already requested. In that case, the socket for `lockctl release`
     // already exists.
     let Some(socket) = ReleaseSocket::open(owner, name).map_err(cannot)? else {
-        return Err(acquired_already(owner, name));
+        return Err(already_acquired_error(owner, name));
     };
 
     let names = [name.clone()];
@@ -111,7 +111,7 @@ async fn hold_until_released(options: &Acquire, common: &Common) -> Result<u8, F
             call = socket.next() => {
                 // A `lockctl release` during the wait succeeds, because it leaves the owner without the lock.
                 call.answer(Released::Confirmed).await;
-                return Failure::new(exit::NOT_HAD, "'lockctl release' cancelled the request");
+                return Failure::new(exit::NOT_ACQUIRED, "'lockctl release' cancelled the request");
             }
         }
         // `acquire` or the owner has exited, so we must not write to its terminal.
@@ -127,7 +127,7 @@ async fn hold_until_released(options: &Acquire, common: &Common) -> Result<u8, F
 
     let reported = tokio::select! {
         biased;
-        reported = is_reported(&held, &mut front) => reported,
+        reported = report_acquired(&held, &mut front) => reported,
         () = signals.termination() => false,
     };
     // Pending messages must be written before standard error closes.
@@ -174,7 +174,7 @@ async fn hold_until_released(options: &Acquire, common: &Common) -> Result<u8, F
     Ok(exit::OK)
 }
 
-fn acquired_already(owner: Pid, name: &LockName) -> Failure {
+fn already_acquired_error(owner: Pid, name: &LockName) -> Failure {
     let argument = shell_argument(name.as_str());
     Failure::usage(format!(
         "process {owner} already holds '{name}', or is waiting for it; run 'lockctl release --pid {owner} {argument}' \
@@ -183,7 +183,7 @@ fn acquired_already(owner: Pid, name: &LockName) -> Failure {
 }
 
 /// Reports the lock to `acquire`. Returns false if `acquire` has exited.
-async fn is_reported(held: &HeldLocks, front: &mut Front) -> bool {
+async fn report_acquired(held: &HeldLocks, front: &mut ForegroundProcess) -> bool {
     let waited_ms = u64::try_from(held.waited.as_millis()).unwrap_or(u64::MAX);
     let token = held.tokens().first().copied().unwrap_or_default();
     print_json(&Acquired { token, waited_ms, slot: held.slot() }).is_ok() && front.confirmed().await
@@ -198,11 +198,11 @@ fn close_stderr() {
 }
 
 /// The `lockctl acquire` process at the other end of standard input.
-struct Front(pipe::Receiver);
+struct ForegroundProcess(pipe::Receiver);
 
-impl Front {
+impl ForegroundProcess {
     fn connect() -> std::io::Result<Self> {
-        pipe::Receiver::from_owned_fd(stdin().as_fd().try_clone_to_owned()?).map(Front)
+        pipe::Receiver::from_owned_fd(stdin().as_fd().try_clone_to_owned()?).map(ForegroundProcess)
     }
 
     /// Returns true when `acquire` confirms the lock, or false if it has exited.

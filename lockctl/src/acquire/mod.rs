@@ -38,7 +38,7 @@ pub(crate) async fn acquire(options: &Acquire, common: &Common) -> Result<u8, Fa
 
     // Without this, the kernel would discard the background process's exit status if our caller ignores SIGCHLD.
     let _children = Children::listen().map_err(cannot)?;
-    let mut holder = again(HOLDS_FOR, &options.pid.to_string());
+    let mut holder = reexec_command(HOLDS_FOR, &options.pid.to_string());
     let mut holder = holder.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().map_err(cannot)?;
     let (Some(mut to_holder), Some(from_holder)) = (holder.stdin.take(), holder.stdout.take()) else {
         return Err(Failure::system("cannot communicate with the background process that holds the lock; try again"));
@@ -91,7 +91,7 @@ fn print_acquired(name: &LockName, owner: Pid, acquired: Acquired, common: &Comm
 }
 
 /// Returns a command that re-runs this binary with the same arguments and one extra environment variable.
-fn again(variable: &str, value: &str) -> Command {
+fn reexec_command(variable: &str, value: &str) -> Command {
     let mut child = Command::new(this_program());
     child.arg0("lockctl").args(std::env::args_os().skip(1)).env(variable, value);
     child

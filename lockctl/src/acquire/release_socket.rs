@@ -22,9 +22,9 @@ use crate::platform;
 
 /// Timeout for the background process's response. It responds when the cluster has confirmed the release, or when it
 /// gives up waiting for that.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before accepting again after an error, such as too many open files.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The background process's end of the socket.
 #[derive(Debug)]
@@ -57,7 +57,7 @@ fn address(owner: Pid, name: &LockName) -> String {
     format!("lockctl/{}/{owner}/{:016x}", geteuid().as_raw(), hasher.finish())
 }
 
-fn is_of_this_user(stream: &UnixStream) -> bool {
+fn is_same_user(stream: &UnixStream) -> bool {
     stream.peer_cred().is_ok_and(|peer| peer.uid() == geteuid().as_raw())
 }
 
@@ -76,9 +76,9 @@ impl ReleaseSocket {
     pub(crate) async fn next(&self) -> ReleaseCall {
         loop {
             match self.0.accept().await {
-                Ok((stream, _)) if is_of_this_user(&stream) => return ReleaseCall(stream),
+                Ok((stream, _)) if is_same_user(&stream) => return ReleaseCall(stream),
                 Ok(_) => {}
-                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+                Err(_) => tokio::time::sleep(ACCEPT_RETRY_DELAY).await,
             }
         }
     }
@@ -111,11 +111,11 @@ pub(crate) async fn release(owner: Pid, name: &LockName) -> io::Result<Option<Re
     };
     stream.set_nonblocking(true)?;
     let mut stream = UnixStream::from_std(stream)?;
-    if !is_of_this_user(&stream) {
+    if !is_same_user(&stream) {
         return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the socket belongs to another user's process"));
     }
     let mut text = Vec::new();
-    timeout(ANSWER_MAX, stream.read_to_end(&mut text)).await??;
+    timeout(RESPONSE_TIMEOUT, stream.read_to_end(&mut text)).await??;
     // No response means that the process has died. The lock will be freed when its lease expires.
     Ok(Some(serde_json::from_slice(&text).unwrap_or(Released::Unconfirmed)))
 }

@@ -14,7 +14,7 @@ pub(crate) async fn members(cluster: &Cluster, tls: Option<&Tls>) -> Vec<u64> {
             timeout(cluster.timeout, Operator::may_bootstrap_at(&endpoint.ok()?, tls)).await.ok()?.ok()?.then_some(id)
         }
     };
-    join_all(cluster.answered_in_view().into_iter().map(ask)).await.into_iter().flatten().collect()
+    join_all(cluster.responding_members_in_view().into_iter().map(ask)).await.into_iter().flatten().collect()
 }
 
 /// The line that `status` prints about these members.

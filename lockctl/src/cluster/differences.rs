@@ -38,7 +38,7 @@ pub(super) async fn warnings(cluster: &Cluster, tls: Option<&Tls>) -> Vec<String
 /// Compares only the access rules of the members that responded.
 pub(crate) async fn rules_warnings(cluster: &Cluster, tls: &Tls) -> Vec<String> {
     let members = setups(cluster, Some(tls)).await;
-    rules_differ(&members).into_iter().chain(not_compared(&members)).collect()
+    rules_mismatch_warning(&members).into_iter().chain(not_compared_warnings(&members)).collect()
 }
 
 async fn setups(cluster: &Cluster, tls: Option<&Tls>) -> Vec<Setup> {
@@ -64,11 +64,16 @@ async fn setups(cluster: &Cluster, tls: Option<&Tls>) -> Vec<Setup> {
             is_silent,
         }
     };
-    join_all(cluster.answered().into_iter().map(ask)).await
+    join_all(cluster.responding_members().into_iter().map(ask)).await
 }
 
 /// Returns a warning if `value` is not the same for all members, ignoring members that have none.
-fn differ(members: &[Setup], what: &str, remedy: &str, value: fn(&Setup) -> Option<String>) -> Option<String> {
+fn mismatch_warning(
+    members: &[Setup],
+    what: &str,
+    remedy: &str,
+    value: fn(&Setup) -> Option<String>,
+) -> Option<String> {
     let mut groups: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for (value, id) in members.iter().filter_map(|member| Some((value(member)?, member.id))) {
         groups.entry(value).or_default().push(format!("member {id}"));
@@ -78,12 +83,12 @@ fn differ(members: &[Setup], what: &str, remedy: &str, value: fn(&Setup) -> Opti
     (groups.len() > 1).then(|| format!("the members' {what} differ ({}); {remedy}", groups.join("; ")))
 }
 
-fn rules_differ(members: &[Setup]) -> Option<String> {
+fn rules_mismatch_warning(members: &[Setup]) -> Option<String> {
     let remedy = "install the same file on all members, and set access-rules to its path";
-    differ(members, "access rules", remedy, |it| Some(it.level.as_ref()?.rules_fingerprint.clone()))
+    mismatch_warning(members, "access rules", remedy, |it| Some(it.level.as_ref()?.rules_fingerprint.clone()))
 }
 
-fn not_compared(members: &[Setup]) -> impl Iterator<Item = String> {
+fn not_compared_warnings(members: &[Setup]) -> impl Iterator<Item = String> {
     let silent = members.iter().filter(|member| member.is_silent);
     silent.map(|Setup { id, .. }| format!("member {id} did not report its access rules and certificates; try again"))
 }
@@ -91,17 +96,17 @@ fn not_compared(members: &[Setup]) -> impl Iterator<Item = String> {
 /// Returns warnings about settings that differ, files that a member has rejected, and members that did not report.
 fn compare(members: &[Setup]) -> Vec<String> {
     let differences = [
-        differ(members, "versions", "finish the upgrade", |it| it.version.clone()),
-        rules_differ(members),
-        differ(members, "CA certificates", "install the same file on all members", |it| {
+        mismatch_warning(members, "versions", "finish the upgrade", |it| it.version.clone()),
+        rules_mismatch_warning(members),
+        mismatch_warning(members, "CA certificates", "install the same file on all members", |it| {
             it.level.as_ref()?.authorities_fingerprint.clone()
         }),
-        differ(members, "preferred primaries", "give all members the same list", |it| {
+        mismatch_warning(members, "preferred primaries", "give all members the same list", |it| {
             Some(format!("{:?}", it.preferred.as_ref()?))
         }),
         // Clients can reach the cluster through a single address, such as a load balancer. That address only routes to
         // members with `forward-listen`, so it stops working when those members are down.
-        differ(
+        mismatch_warning(
             members,
             "forward-listen settings",
             "set forward-listen on all members, so that the cluster's shared address keeps working when a \
@@ -120,7 +125,7 @@ fn compare(members: &[Setup]) -> Vec<String> {
             }
         }
     }
-    warnings.extend(not_compared(members));
+    warnings.extend(not_compared_warnings(members));
     warnings
 }
 
@@ -143,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_could_not_be_compared_is_named() {
+    fn a_member_that_could_not_be_compared_is_reported() {
         let warnings = compare(&[member(1), Setup { level: None, is_silent: true, ..member(2) }]);
         assert_eq!(warnings, ["member 2 did not report its access rules and certificates; try again"]);
     }

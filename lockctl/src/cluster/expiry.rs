@@ -11,7 +11,7 @@ use crate::options::arguments::Common;
 
 /// How long before a certificate expires we start to warn. For a short-lived certificate, it is a quarter of its
 /// lifetime. Members use the same rule for the warnings they log.
-const WARNING_BEFORE: Duration = Duration::from_secs(30 * 24 * 3600);
+const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Returns a warning for each certificate that expires soon, among those of this client, its CA, and the members that
 /// responded.
@@ -24,18 +24,18 @@ pub(crate) async fn warnings(cluster: &Cluster, common: &Common) -> Vec<String> 
         let dialled = dial(Some((tls, Expected::AnyMember)), &endpoint, &hello, cluster.timeout).await;
         warning(&format!("member {id}"), &dialled.ok()?.0.validity()?, now)
     };
-    let members = join_all(cluster.answered().into_iter().map(of_member)).await;
-    members.into_iter().chain([own_warning(tls)]).flatten().collect()
+    let members = join_all(cluster.responding_members().into_iter().map(of_member)).await;
+    members.into_iter().chain([client_expiry_warning(tls)]).flatten().collect()
 }
 
 /// Returns a warning if this client's certificate or that of its CA expires soon.
-pub(crate) fn own_warning(tls: &Tls) -> Option<String> {
+pub(crate) fn client_expiry_warning(tls: &Tls) -> Option<String> {
     warning(if tls.ends_with_authority() { "the CA" } else { "this client" }, &tls.validity(), SystemTime::now())
 }
 
 /// Returns the cause and the remedy if this client's certificate has expired, in which case members reject its new
 /// connections.
-pub(crate) fn own_expiry(tls: &Tls) -> Option<String> {
+pub(crate) fn client_expired_message(tls: &Tls) -> Option<String> {
     let end = tls.end_without_authority();
     warning("this client", &(end..=end), SystemTime::now())
 }
@@ -44,7 +44,7 @@ fn warning(owner: &str, validity: &RangeInclusive<SystemTime>, now: SystemTime) 
     let life = validity.end().duration_since(*validity.start()).unwrap_or_default();
     let left = validity.end().duration_since(now).unwrap_or_default();
     let verb = if left.is_zero() { "expired" } else { "expires" };
-    (left <= WARNING_BEFORE.min(life / 4)).then(|| {
+    (left <= EXPIRY_WARNING_PERIOD.min(life / 4)).then(|| {
         format!("the certificate of {owner} {verb} at {}; renew it", humantime::format_rfc3339_seconds(*validity.end()))
     })
 }
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_warning_comes_30_days_before_the_end_or_in_the_last_quarter_of_a_short_life() {
+    fn the_warning_starts_30_days_before_expiry_or_in_the_last_quarter_of_a_short_lifetime() {
         let day = |number: u64| SystemTime::UNIX_EPOCH + Duration::from_secs(number * 24 * 3600);
         for (end, now, expected) in [(365, 334, false), (365, 336, true), (8, 5, false), (8, 7, true), (8, 9, true)] {
             assert_eq!(warning("member 1", &(day(0)..=day(end)), day(now)).is_some(), expected, "day {now} of {end}");

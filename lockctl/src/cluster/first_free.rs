@@ -12,7 +12,7 @@ use lock_client::{AcquireError, CacheMode, LockClient, LockGuard, LockName, Mode
 use crate::cluster::listings::lock_with_values;
 
 /// Timeout for listing a lock's holders. If there is no response, the lock is tried as if it were free.
-const LISTING_MAX: Duration = Duration::from_secs(1);
+const LISTING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Tries the locks that have no holder in the given order, until it acquires one or the request `is_overdue`. Returns
 /// `None` if it acquires none.
@@ -58,7 +58,7 @@ pub(super) async fn try_any(
 
 /// Returns false if we cannot tell, for example because the access rules hide the lock.
 async fn is_held(client: &LockClient, name: &LockName, mode: Mode) -> bool {
-    let Ok(Ok(lock)) = tokio::time::timeout(LISTING_MAX, lock_with_values(&client.operator(), name)).await else {
+    let Ok(Ok(lock)) = tokio::time::timeout(LISTING_TIMEOUT, lock_with_values(&client.operator(), name)).await else {
         return false;
     };
     !lock.waiters.is_empty() || lock.holders.iter().any(|it| [it.holder.mode, mode].contains(&Mode::Exclusive))

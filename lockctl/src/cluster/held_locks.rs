@@ -62,7 +62,7 @@ impl HeldLocks {
 
     /// If there is an outage grace period, waits until a primary has responded and confirmed the locks, or until they
     /// are lost. Call this before a transfer or a close, which only wait for one lease.
-    pub(crate) async fn outlast_outage(&self) {
+    pub(crate) async fn wait_out_outage(&self) {
         if !self.has_outage_grace {
             return;
         }
@@ -100,7 +100,7 @@ impl HeldLocks {
     }
 
     /// Makes [`HeldLocks::release`] give up when the lease expires.
-    pub(crate) fn forgo_grace(&mut self) {
+    pub(crate) fn disable_grace_period(&mut self) {
         self.has_outage_grace = false;
     }
 
@@ -115,7 +115,7 @@ impl HeldLocks {
     /// Releases the locks and closes the session, retrying until the lease and the outage grace period have run out.
     /// Returns false if the cluster does not confirm it, in which case the locks are freed when the lease expires.
     pub(crate) async fn release(self) -> bool {
-        self.outlast_outage().await;
+        self.wait_out_outage().await;
         let limit = self.valid_for().max(CLOSE_TIMEOUT);
         drop(self.holds);
         close_within(&self.client, limit).await

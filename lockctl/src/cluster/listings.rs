@@ -13,11 +13,11 @@ pub(crate) async fn lock_with_values(client: &Operator, name: &LockName) -> Resu
 pub(crate) async fn first_permits(client: &Operator, prefix: &str) -> Result<(Vec<PermitEntry>, bool), QueryError> {
     match client.list(Listing::Permits { prefix: prefix.to_owned(), after: None, watch: false }).await? {
         Listed::Permits { permits, more, .. } => Ok((permits, more)),
-        _ => Err(wrong_answer()),
+        _ => Err(unexpected_response()),
     }
 }
 
-fn wrong_answer() -> QueryError {
+fn unexpected_response() -> QueryError {
     QueryError::Refused(
         "the cluster sent an unexpected response; check that lockctl and the members run compatible versions"
             .to_owned(),

@@ -123,14 +123,14 @@ pub(super) async fn acquire_holds(
     waiting: &Waiting<'_>,
 ) -> Result<(Vec<Hold>, bool), NotAcquired> {
     // If an outer run holds the lock, the ticket is spent.
-    let status = if request.must_claim { exit::LOST } else { exit::NOT_HAD };
+    let status = if request.must_claim { exit::LOST } else { exit::NOT_ACQUIRED };
     let never = |reason| NotAcquired::Failed(Failure::new(status, reason));
     nesting::enter(client, request, common).await.map_err(never)?;
     match (request.permit, request.names) {
         (Some(size), [name]) => {
             let mut permit = acquire_permit(client, name, size, request.limit, waiting).await?;
             permit.set_outage_grace(request.outage_grace);
-            let is_fresh = is_fresh(client, permit.lost()).await;
+            let is_fresh = wait_for_fresh_lease(client, permit.lost()).await;
             if is_fresh { Ok((vec![Hold::Permit(Box::new(permit))], false)) } else { Err(NotAcquired::GrantLost) }
         }
         _ => {
@@ -226,7 +226,7 @@ async fn acquire_locks(
     }
 
     let any_lost = select_all(guards.iter().map(|guard| guard.lost().boxed())).map(drop);
-    if is_fresh(client, any_lost).await {
+    if wait_for_fresh_lease(client, any_lost).await {
         return Ok((guards, is_claimed));
     }
     // The claim has spent the ticket, so another attempt cannot succeed.
@@ -247,7 +247,7 @@ pub(super) async fn borrow(client: &LockClient, request: &LockRequest<'_>) -> Re
 }
 
 /// Waits until most of the lease remains. Returns false if the grant is `lost` first.
-pub(super) async fn is_fresh(client: &LockClient, lost: impl Future<Output = ()>) -> bool {
+pub(super) async fn wait_for_fresh_lease(client: &LockClient, lost: impl Future<Output = ()>) -> bool {
     tokio::select! {
         biased;
         () = lost => false,

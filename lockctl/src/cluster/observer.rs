@@ -21,7 +21,7 @@ use crate::cluster::{differences, expiry};
 use crate::options::arguments::Common;
 
 /// A member counts as unreachable if it takes this many times as long as the slowest response so far.
-const SLOWER_MAX: u32 = 3;
+const SLOWDOWN_FACTOR_MAX: u32 = 3;
 /// Lower bound on that timeout.
 const MEMBER_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 /// Upper bound on that timeout. A response takes four round trips, of up to a second each.
@@ -35,10 +35,10 @@ const MEMBERS_MAX: usize = 64;
 pub(crate) async fn gather(common: &Common) -> Cluster {
     let endpoints: BTreeSet<String> = common.endpoints.iter().map(ToString::to_string).collect();
     let mut round = Rounds { tls: common.tls.as_ref(), reports: Vec::new(), timeout: MEMBER_TIMEOUT_MIN };
-    round.ask(endpoints.clone()).await;
+    round.query(endpoints.clone()).await;
     if let Some(view) = newest_view(&round.reports) {
         let remaining = remaining_addresses(view, &round.reports, &endpoints);
-        round.ask(remaining).await;
+        round.query(remaining).await;
     }
     let mut cluster = Cluster::new(round.reports);
     cluster.timeout = round.timeout;
@@ -103,7 +103,7 @@ impl Rounds<'_> {
         if self.answers().next().is_none() || misses_primary { MEMBER_TIMEOUT_MAX } else { self.timeout }
     }
 
-    async fn ask(&mut self, mut silent: BTreeSet<String>) {
+    async fn query(&mut self, mut silent: BTreeSet<String>) {
         let begun = Instant::now();
         let tls = self.tls;
         let first = self.reports.len();
@@ -112,7 +112,7 @@ impl Rounds<'_> {
         while let Ok(Some((answer, address))) = timeout_at((begun + self.current_timeout()).into(), asking.next()).await
         {
             if answer.is_ok() {
-                self.timeout = (SLOWER_MAX * begun.elapsed()).clamp(self.timeout, MEMBER_TIMEOUT_MAX);
+                self.timeout = (SLOWDOWN_FACTOR_MAX * begun.elapsed()).clamp(self.timeout, MEMBER_TIMEOUT_MAX);
             }
             silent.remove(&address);
             let answer = answer.map_err(|error| reason(&address, &error));
@@ -161,7 +161,7 @@ pub(crate) struct Observer {
 }
 
 /// The state of the cluster at one moment.
-pub(crate) struct Look {
+pub(crate) struct ClusterSnapshot {
     pub(crate) cluster: Cluster,
     pub(crate) activity: Option<Activity>,
     /// Ops and grants per second since the previous poll.
@@ -169,9 +169,9 @@ pub(crate) struct Look {
 }
 
 impl Observer {
-    pub(crate) async fn look(&mut self, common: &Common) -> Look {
+    pub(crate) async fn look(&mut self, common: &Common) -> ClusterSnapshot {
         let mut cluster = gather(common).await;
-        if self.setup_checked_at.is_none_or(|at| at.elapsed() > SETUP_INTERVAL) && cluster.is_answered() {
+        if self.setup_checked_at.is_none_or(|at| at.elapsed() > SETUP_INTERVAL) && cluster.has_any_response() {
             self.setup_warnings = setup_warnings(&cluster, common).await;
             self.setup_checked_at = Some(Instant::now());
         }
@@ -185,7 +185,7 @@ impl Observer {
         };
         let counters = Counters { at: Instant::now(), op: cluster.commit_op(), activity };
         let rates = rates(counters, self.counters.replace(counters));
-        Look { cluster, activity, rates }
+        ClusterSnapshot { cluster, activity, rates }
     }
 }
 

@@ -14,7 +14,7 @@ use lock_client::{
 };
 
 use crate::cluster::held_locks::HeldLocks;
-use crate::cluster::lock_request::{LockRequest, borrow, in_session, is_fresh};
+use crate::cluster::lock_request::{LockRequest, borrow, in_session, wait_for_fresh_lease};
 use crate::cluster::nesting;
 use crate::cluster::session::{NotAcquired, close};
 use crate::cluster::waiting::Waiting;
@@ -41,7 +41,7 @@ pub(crate) enum Skip {
 
 impl Skip {
     /// The reason for skipping when the job's lock turns out to be in use.
-    fn behind(latest: Option<Job>, holder: Option<Holder>, period: Period) -> Self {
+    fn for_lock_in_use(latest: Option<Job>, holder: Option<Holder>, period: Period) -> Self {
         let Some(job) = latest else { return Skip::Held { holder, is_unreported: true } };
         let is_active = job.outcome == RunOutcome::Running;
         if job.is_marked && period.from_ms() < job.run.period.until_ms() {
@@ -65,7 +65,7 @@ impl Skip {
             Skip::Done { mark: run, .. } | Skip::Active { run, .. } if has_other_schedule(run, period) => {
                 exit::OTHER_SCHEDULE
             }
-            Skip::Held { is_unreported: true, .. } => exit::NOT_HAD,
+            Skip::Held { is_unreported: true, .. } => exit::NOT_ACQUIRED,
             _ => exit::OK,
         }
     }
@@ -87,7 +87,7 @@ pub(crate) struct Start {
 
 impl Start {
     /// Call this if the command actually starts.
-    pub(crate) fn into_use(self) -> HeldLocks {
+    pub(crate) fn into_held_locks(self) -> HeldLocks {
         drop(self.unused);
         self.held
     }
@@ -113,14 +113,14 @@ pub(crate) async fn begin(
     let attempt = async |client: &LockClient, waiting: &Waiting<'_>| match nesting::enter(client, request, common).await
     {
         Ok(()) => begin_in(client, once, request, waiting).await,
-        Err(reason) if once.schedule.is_some() => Err(NotAcquired::Failed(Failure::new(exit::NOT_HAD, reason))),
+        Err(reason) if once.schedule.is_some() => Err(NotAcquired::Failed(Failure::new(exit::NOT_ACQUIRED, reason))),
         // A job's command can invoke its own command line again, which is a normal skip.
         Err(reason) => {
             let latest = client.latest_run(request.names[0].as_str()).await?;
-            if Skip::behind(latest, None, once.period).exit(once.period) == exit::OK {
+            if Skip::for_lock_in_use(latest, None, once.period).exit(once.period) == exit::OK {
                 Ok(Err(Skip::Nested(reason)))
             } else {
-                Err(NotAcquired::Failed(Failure::new(exit::NOT_HAD, reason)))
+                Err(NotAcquired::Failed(Failure::new(exit::NOT_ACQUIRED, reason)))
             }
         }
     };
@@ -150,22 +150,22 @@ async fn begin_in(
     let (mut guard, unused, latest) = match acquire_if_due(client, once.period, request, waiting).await? {
         Due::Maybe { guard, unused, latest } => (guard, unused, latest),
         Due::Done(mark) => return Ok(Err(Skip::Done { mark, is_active: false })),
-        Due::Busy { latest, holder } => return Ok(Err(Skip::behind(latest?, holder, once.period))),
+        Due::Busy { latest, holder } => return Ok(Err(Skip::for_lock_in_use(latest?, holder, once.period))),
     };
     let previous = latest.map(|job| job.run).filter(|run| has_other_schedule(run, once.period));
 
     // Don't use up the period on a lease that is about to expire.
     guard.set_outage_grace(request.outage_grace);
-    if !is_fresh(client, guard.lost()).await {
+    if !wait_for_fresh_lease(client, guard.lost()).await {
         return Err(NotAcquired::GrantLost);
     }
-    match guard.begin_run(once).await.map_err(|error| not_begun(once, error))? {
+    match guard.begin_run(once).await.map_err(|error| begin_failure(once, error))? {
         // An earlier run's mark ends after the start of this period, so the period counts as done.
         Err(mark) => Ok(Err(Skip::Done { mark, is_active: false })),
         // An outage may have delayed this response, and the command must not start with a lease that is about to
         // expire.
-        Ok(run) if is_fresh(client, run.guard().lost()).await => Ok(Ok((run, previous, unused))),
-        Ok(_) => Err(not_begun(once, OnceError::NotHeld)),
+        Ok(run) if wait_for_fresh_lease(client, run.guard().lost()).await => Ok(Ok((run, previous, unused))),
+        Ok(_) => Err(begin_failure(once, OnceError::NotHeld)),
     }
 }
 
@@ -189,7 +189,7 @@ async fn acquire_if_due(
     })
 }
 
-fn not_begun(once: &RunRequest, error: OnceError) -> NotAcquired {
+fn begin_failure(once: &RunRequest, error: OnceError) -> NotAcquired {
     use lock_client::QueryError::{Closed, NoPrimary};
     let is_unanswered = matches!(error, OnceError::NotHeld | OnceError::Query(NoPrimary { .. } | Closed));
     let is_in_doubt = once.retry == Retry::Never && is_unanswered;
@@ -215,7 +215,7 @@ pub(crate) async fn end(held: &HeldLocks, outcome: RunOutcome) -> Result<(), Fai
 }
 
 /// Handles a failure of [`end`]. Fails only if a successful run's mark depends on the report.
-pub(crate) fn unreported(once: &RunRequest, outcome: RunOutcome, failure: Failure) -> Result<(), Failure> {
+pub(crate) fn handle_report_failure(once: &RunRequest, outcome: RunOutcome, failure: Failure) -> Result<(), Failure> {
     let Failure { exit, line, .. } = failure;
     if once.retry == Retry::AfterFailure && outcome == RunOutcome::Succeeded {
         let line = format!(

@@ -39,10 +39,11 @@ pub(crate) async fn reserve(
         Err(NotAcquired::Failed(failure))
     };
     let (client, reserved, _) = in_session(request, common, interrupted, attempt).await?;
-    if let Some(warning) = reservation_warnings::of_wildcard(&reserved.reservation) {
+    if let Some(warning) = reservation_warnings::wildcard_warning(&reserved.reservation) {
         say(&warning);
     }
-    if let Some(warning) = reservation_warnings::of_other_kind(&client.operator(), &reserved.reservation).await {
+    if let Some(warning) = reservation_warnings::kind_mismatch_warning(&client.operator(), &reserved.reservation).await
+    {
         say(&warning);
     }
     close(&client).await;

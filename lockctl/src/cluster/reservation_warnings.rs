@@ -4,12 +4,12 @@ use lock_client::Operator;
 use lock_client::reservation::Reservation;
 
 use crate::cluster::users;
-use crate::output::reservation::sentence;
+use crate::output::reservation::summary_line;
 use crate::output::text::{process, quoted};
 
 /// Returns a warning if the name may be meant as a pattern. This is not an error, because names derived from URLs
 /// contain `?` too.
-pub(super) fn of_wildcard(reservation: &Reservation) -> Option<String> {
+pub(super) fn wildcard_warning(reservation: &Reservation) -> Option<String> {
     let name = reservation.name.as_str();
     if !name.contains('?') {
         return None;
@@ -23,17 +23,20 @@ pub(super) fn of_wildcard(reservation: &Reservation) -> Option<String> {
 
 /// Returns a warning if the reservation is for a lock but a client uses the semaphore of the same name, or vice versa.
 /// The reservation already exists, so a failed listing just omits the warning.
-pub(super) async fn of_other_kind(operator: &Operator, reservation: &Reservation) -> Option<String> {
+pub(super) async fn kind_mismatch_warning(operator: &Operator, reservation: &Reservation) -> Option<String> {
     let name = &reservation.name;
     let users = match reservation.permit {
         Some(_) => users::of_lock(operator, name).await,
-        None => users::of_semaphore(operator, name).await,
+        None => users::semaphore_users(operator, name).await,
     };
     let user = users.ok()?.into_iter().next()?;
 
     let reserved = operator.reservations_of(name).await.unwrap_or_default();
     if let Some(other) = reserved.iter().find(|other| other.id == user.session) {
-        return Some(format!("reservations with and without --limit do not exclude each other; {}", sentence(other)));
+        return Some(format!(
+            "reservations with and without --limit do not exclude each other; {}",
+            summary_line(other)
+        ));
     }
     let (how, remedy) = match user.permit.map(|size| size.limit()) {
         Some(limit) => (format!("with --limit {limit}"), format!("with --limit {limit} --weight {limit}")),

@@ -6,7 +6,7 @@ use std::time::Duration;
 use lock_client::{AttemptError, Builder, ConnectError, LockClient, NoSession, Operator, SessionSource, Tried};
 use nix::unistd::{User, getuid};
 
-use crate::cluster::unreachable::{by_reason, lacks_certificate, no_cluster};
+use crate::cluster::unreachable::{group_by_reason, lacks_certificate, no_primary_failure};
 use crate::options::arguments::Common;
 use crate::options::values::NAME_MAX_BYTES;
 use crate::output::failure::Failure;
@@ -14,7 +14,7 @@ use crate::output::failure::Failure;
 /// Timeout for closing a session that holds no valid lock. After that, it is left to expire.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum duration of a repeated search for the primary. It is long enough to get a response from each member.
-const SEARCH_MIN: Duration = Duration::from_millis(500);
+const SEARCH_TIME_MIN: Duration = Duration::from_millis(500);
 /// The start of the error message when no primary is found.
 const NO_SESSION: &str = "could not connect to the cluster";
 
@@ -31,7 +31,7 @@ pub(crate) async fn connect_with(
     settings: impl FnOnce(Builder) -> Builder,
 ) -> Result<LockClient, Failure> {
     let connected = settings(builder(common, limit).name(client_name(common)).lease(lease)).connect().await;
-    explained(connected, NO_SESSION, common).await
+    explain_failure(connected, NO_SESSION, common).await
 }
 
 /// Why one attempt at a request failed. A lock that is in use is `Failed`, with the exit status `NOT_HAD`.
@@ -80,7 +80,7 @@ impl<F: Fn(&str)> SessionSource for Sessions<'_, F> {
     /// A search with a known time limit queries all members once more before giving up, and reports their latest
     /// responses.
     async fn open_within(&self, limit: Duration) -> Option<Result<LockClient, ConnectError>> {
-        Some(self.search(limit.max(SEARCH_MIN).min(self.common.connect_timeout())).await)
+        Some(self.search(limit.max(SEARCH_TIME_MIN).min(self.common.connect_timeout())).await)
     }
 
     async fn is_outage(&self, error: &ConnectError) -> bool {
@@ -89,7 +89,7 @@ impl<F: Fn(&str)> SessionSource for Sessions<'_, F> {
 
     fn on_outage(&self, search: Option<&ConnectError>) {
         let tried = if let Some(ConnectError::NoPrimary { tried, .. }) = search { answers(tried) } else { Vec::new() };
-        (self.on_outage)(&by_reason(&tried).join("; "));
+        (self.on_outage)(&group_by_reason(&tried).join("; "));
     }
 
     fn forget(&self, ended: &LockClient) {
@@ -104,7 +104,7 @@ impl<F: Fn(&str)> SessionSource for Sessions<'_, F> {
         };
         match error {
             ConnectError::NoPrimary { tried, .. } => {
-                no_cluster(NO_SESSION, waited, &answers(&tried), self.common).await
+                no_primary_failure(NO_SESSION, waited, &answers(&tried), self.common).await
             }
             error => error.into(),
         }
@@ -113,7 +113,8 @@ impl<F: Fn(&str)> SessionSource for Sessions<'_, F> {
 
 /// Finds the primary without opening a session, so that operators can still reach a cluster that is full.
 pub(crate) async fn operator(common: &Common) -> Result<Operator, Failure> {
-    explained(builder(common, common.connect_timeout()).connect_operator().await, "no primary answered", common).await
+    explain_failure(builder(common, common.connect_timeout()).connect_operator().await, "no primary answered", common)
+        .await
 }
 
 /// Queries the primary without opening a session.
@@ -137,9 +138,11 @@ fn builder(common: &Common, limit: Duration) -> Builder {
 }
 
 /// If no primary was found, the error message starts with `what`.
-async fn explained<T>(connected: Result<T, ConnectError>, what: &str, common: &Common) -> Result<T, Failure> {
+async fn explain_failure<T>(connected: Result<T, ConnectError>, what: &str, common: &Common) -> Result<T, Failure> {
     match connected {
-        Err(ConnectError::NoPrimary { waited, tried }) => Err(no_cluster(what, waited, &answers(&tried), common).await),
+        Err(ConnectError::NoPrimary { waited, tried }) => {
+            Err(no_primary_failure(what, waited, &answers(&tried), common).await)
+        }
         connected => Ok(connected?),
     }
 }
@@ -185,7 +188,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_user_of_a_cron_job_is_known() {
+    fn the_user_name_is_found_in_a_cron_environment() {
         let user_in = |set: &[(&str, &str)]| {
             user(|name| set.iter().find(|(other, _)| *other == name).map(|(_, value)| (*value).to_owned()))
         };

@@ -18,13 +18,18 @@ const SHOWN_WAIT_MIN: Duration = Duration::from_millis(100);
 
 /// Builds the error, starting with `what`, for a search that found no primary. `tried` lists each address with its
 /// response.
-pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, String)], common: &Common) -> Failure {
-    let fault = tokio::time::timeout(CHECK_TIMEOUT, lasting_fault(tried, common)).await.ok().flatten();
+pub(crate) async fn no_primary_failure(
+    what: &str,
+    waited: Duration,
+    tried: &[(String, String)],
+    common: &Common,
+) -> Failure {
+    let fault = tokio::time::timeout(CHECK_TIMEOUT, permanent_fault(tried, common)).await.ok().flatten();
     let within = if waited < SHOWN_WAIT_MIN { String::new() } else { format!(" within {}", readable(waited)) };
     let failure = |reasons: &str, remedy: &str| {
         Failure::new(exit::UNAVAILABLE, format!("{what}{within} ({reasons})")).with_hint(remedy)
     };
-    let reasons = by_reason(tried).join("; ");
+    let reasons = group_by_reason(tried).join("; ");
 
     // A cause that has its own remedy needs no general advice.
     if let Some(ConnectionFault::Tls(problem)) = &fault
@@ -69,7 +74,7 @@ pub(crate) async fn no_cluster(what: &str, waited: Duration, tried: &[(String, S
 
 /// Whether a member only accepts TLS, but this client has no certificate.
 pub(crate) async fn lacks_certificate(common: &Common) -> bool {
-    common.tls.is_none() && fault_of_endpoints(common).await == Some(ConnectionFault::CertificateMissing)
+    common.tls.is_none() && permanent_endpoint_fault(common).await == Some(ConnectionFault::CertificateMissing)
 }
 
 /// Whether the member at this address is too old for this client.
@@ -79,13 +84,13 @@ pub(crate) async fn is_outdated(address: &str, common: &Common) -> bool {
 }
 
 /// The first fault at the configured addresses that waiting would not fix.
-pub(crate) async fn fault_of_endpoints(common: &Common) -> Option<ConnectionFault> {
+pub(crate) async fn permanent_endpoint_fault(common: &Common) -> Option<ConnectionFault> {
     let addresses: Vec<_> = common.endpoints.iter().map(|endpoint| (endpoint.to_string(), String::new())).collect();
-    tokio::time::timeout(CHECK_TIMEOUT, lasting_fault(&addresses, common)).await.ok().flatten()
+    tokio::time::timeout(CHECK_TIMEOUT, permanent_fault(&addresses, common)).await.ok().flatten()
 }
 
 /// The first fault at these addresses that waiting would not fix.
-async fn lasting_fault(tried: &[(String, String)], common: &Common) -> Option<ConnectionFault> {
+async fn permanent_fault(tried: &[(String, String)], common: &Common) -> Option<ConnectionFault> {
     let check = |(address, _): &(String, String)| {
         let address = address.clone();
         async move { check_connection(&address, common.tls.as_ref()).await }
@@ -101,7 +106,7 @@ async fn lasting_fault(tried: &[(String, String)], common: &Common) -> Option<Co
 }
 
 /// "ADDRESS, ADDRESS: REASON" for each distinct reason.
-pub(crate) fn by_reason(tried: &[(String, String)]) -> Vec<String> {
+pub(crate) fn group_by_reason(tried: &[(String, String)]) -> Vec<String> {
     let mut groups: Vec<(&str, Vec<&str>)> = Vec::new();
     for (address, reason) in tried {
         match groups.iter_mut().find(|(known, _)| known == reason) {
@@ -121,6 +126,6 @@ mod tests {
     fn each_reason_and_each_of_its_addresses_is_stated_once() {
         let tried = [("h:1", "refused"), ("h:2", "silent"), ("h:3", "refused"), ("h:1", "refused")];
         let tried = tried.map(|(address, reason)| (address.to_owned(), reason.to_owned()));
-        assert_eq!(by_reason(&tried), ["h:1, h:3: refused", "h:2: silent"]);
+        assert_eq!(group_by_reason(&tried), ["h:1, h:3: refused", "h:2: silent"]);
     }
 }

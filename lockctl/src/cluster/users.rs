@@ -37,7 +37,7 @@ pub(crate) async fn of_lock(operator: &Operator, name: &LockName) -> Result<Vec<
 }
 
 /// A semaphore's holders, followed by its waiters.
-pub(crate) async fn of_semaphore(operator: &Operator, name: &LockName) -> Result<Vec<User>, QueryError> {
+pub(crate) async fn semaphore_users(operator: &Operator, name: &LockName) -> Result<Vec<User>, QueryError> {
     let semaphore = operator.inspect_semaphore(name.as_str()).await?;
     let permits = semaphore.holders.into_iter().chain(semaphore.waiters);
     Ok(permits

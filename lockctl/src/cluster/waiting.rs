@@ -20,15 +20,15 @@ use crate::cluster::session::NotAcquired;
 use crate::output::failure::{Failure, SEE_STATUS, exit};
 use crate::output::messages;
 use crate::output::reservation::describe;
-use crate::output::text::{cut, one_line, process, quoted, readable_ms, with_value};
+use crate::output::text::{one_line, process, quoted, readable_ms, truncate, with_value};
 use crate::output::{columns, say};
 
 /// Delay before a wait is first reported, and the interval between updates on a terminal.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// How long after the time limit the cluster may take to put a request in the queue.
-const QUEUE_MAX: Duration = Duration::from_secs(5);
+const ENQUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of a request's locks whose holders are shown, so that the report fits on one line.
-const NAMED_MAX: usize = 3;
+const LOCKS_SHOWN_MAX: usize = 3;
 
 /// The progress report for one wait. On a terminal, it is a single line that is updated in place. Otherwise, it is
 /// printed once.
@@ -46,7 +46,7 @@ pub(crate) struct Waiting<'a> {
 
 /// How the primary sees a request.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Queued {
+struct QueueState {
     is_queued: bool,
     /// Who holds the lock, and how many waiters are ahead of this client.
     blocked_by: Option<String>,
@@ -111,8 +111,8 @@ impl<'a> Waiting<'a> {
                     return self.not_acquired(blockers);
                 }
                 // The limit counts from the first request, whereas `began` counts from this call. A request that is
-                // retried after the limit, for example after an outage, still gets `QUEUE_MAX`.
-                if time_past_limit > QUEUE_MAX && began.elapsed() > QUEUE_MAX {
+                // retried after the limit, for example after an outage, still gets `ENQUEUE_TIMEOUT`.
+                if time_past_limit > ENQUEUE_TIMEOUT && began.elapsed() > ENQUEUE_TIMEOUT {
                     return self.unanswered("the cluster has not accepted the request");
                 }
             }
@@ -131,7 +131,7 @@ impl<'a> Waiting<'a> {
 
     fn not_acquired(&self, who: &str) -> NotAcquired {
         if self.is_quiet {
-            return NotAcquired::Failed(Failure::quiet(exit::NOT_HAD));
+            return NotAcquired::Failed(Failure::quiet(exit::NOT_ACQUIRED));
         }
         let waited = readable(self.elapsed());
         let what = if self.takes_any {
@@ -139,7 +139,7 @@ impl<'a> Waiting<'a> {
         } else {
             format!("{} not acquired", self.subject("was", "were"))
         };
-        NotAcquired::Failed(Failure::new(exit::NOT_HAD, format!("{what} within {waited}: {who}")))
+        NotAcquired::Failed(Failure::new(exit::NOT_ACQUIRED, format!("{what} within {waited}: {who}")))
     }
 
     /// The error for when the cluster has not said whether the locks are in use.
@@ -166,7 +166,7 @@ impl<'a> Waiting<'a> {
 
     /// Asks the primary about each name in turn. It does not stop at the first one that another client blocks, because
     /// that client may have merely cached the lock, and be about to release it.
-    async fn inspect(&self, client: &LockClient) -> Result<Queued, QueryError> {
+    async fn inspect(&self, client: &LockClient) -> Result<QueueState, QueryError> {
         let mut is_queued = false;
         let mut blockers = Vec::new();
         for name in self.names {
@@ -176,15 +176,15 @@ impl<'a> Waiting<'a> {
             let reservations = async || Ok(operator.reservations_of(name).await.unwrap_or_default());
             let answer = match self.permit {
                 Some(size) => tokio::try_join!(first_permits(&operator, name.as_str()), reservations())
-                    .map(|(page, reserved)| queued_permit(name, size, &page, own, &reserved)),
+                    .map(|(page, reserved)| permit_queue_state(name, size, &page, own, &reserved)),
                 None => tokio::try_join!(lock_with_values(&operator, name), reservations())
-                    .map(|(entry, reserved)| queued(&entry, own, &reserved)),
+                    .map(|(entry, reserved)| lock_queue_state(&entry, own, &reserved)),
             };
             let queued = match answer {
                 Ok(queued) => queued,
                 // The primary is responding and the request has not been granted, so this counts as "in use" rather
                 // than an outage.
-                Err(QueryError::Denied(_)) => Queued {
+                Err(QueryError::Denied(_)) => QueueState {
                     is_queued: true,
                     blocked_by: Some("the access rules do not let this client see the holder".into()),
                 },
@@ -195,11 +195,11 @@ impl<'a> Waiting<'a> {
                 let name = quoted(name.as_str());
                 blockers.push(if self.names.len() == 1 { who } else { format!("{name}: {who}") });
             }
-            if blockers.len() == NAMED_MAX {
+            if blockers.len() == LOCKS_SHOWN_MAX {
                 break;
             }
         }
-        Ok(Queued { is_queued, blocked_by: (!blockers.is_empty()).then(|| blockers.join("; ")) })
+        Ok(QueueState { is_queued, blocked_by: (!blockers.is_empty()).then(|| blockers.join("; ")) })
     }
 
     /// Reports that the request is waiting for a primary. `cause` may be empty.
@@ -211,7 +211,7 @@ impl<'a> Waiting<'a> {
         let line = format!("waiting for {} ({}): {state}", self.wanted(), readable(self.elapsed()));
         let line = one_line(&line);
         if self.at_terminal {
-            let line = cut(&format!("lockctl: {line}"), columns(stderr()) - 1);
+            let line = truncate(&format!("lockctl: {line}"), columns(stderr()) - 1);
             messages::write(format!("\r\x1b[K{line}"));
         } else if !self.is_shown.get() {
             say(&line);
@@ -238,34 +238,38 @@ fn list(names: &[LockName]) -> String {
 }
 
 /// The state of session `own`'s request, according to `entry`.
-fn queued(entry: &WatchedLock, own: SessionId, reserved: &[Reservation]) -> Queued {
+fn lock_queue_state(entry: &WatchedLock, own: SessionId, reserved: &[Reservation]) -> QueueState {
     let place = entry.waiters.iter().position(|waiter| waiter.session == own);
     let before = place.unwrap_or(entry.waiters.len());
     let others = entry.holders.iter().filter(|held| held.holder.session != own);
     let holders = held_by(others.map(|WatchedHolder { holder: it, value }| {
-        holding(it.session, &process(&it.client, &it.host, it.pid), it.since_ms, reserved) + &with_value(value.as_ref())
+        describe_holder(it.session, &process(&it.client, &it.host, it.pid), it.since_ms, reserved)
+            + &with_value(value.as_ref())
     }));
-    Queued { is_queued: place.is_some() || entry.waiters.len() >= WAITERS_MAX, blocked_by: blocked_by(holders, before) }
+    QueueState {
+        is_queued: place.is_some() || entry.waiters.len() >= WAITERS_MAX,
+        blocked_by: blocked_by(holders, before),
+    }
 }
 
 /// Returns whether session `own` is waiting for a permit of the semaphore `name`, and who is blocking it.
 ///
 /// `page` contains the first permits of all semaphores whose names start with `name`, and whether there are more. The
 /// request's `size` and the semaphore's reservations in `reserved` are only needed to describe the holders.
-fn queued_permit(
+fn permit_queue_state(
     name: &LockName,
     size: PermitSize,
     page: &(Vec<PermitEntry>, bool),
     own: SessionId,
     reserved: &[Reservation],
-) -> Queued {
+) -> QueueState {
     let (permits, has_more) = page;
     let of_semaphore = permits.iter().filter(|permit| permit.name == *name);
     // Only a granted permit has a slot.
     let (holders, waiters): (Vec<_>, Vec<_>) = of_semaphore.partition(|permit| permit.slot.is_some());
     if holders.iter().any(|holder| holder.session == own) {
         // The grant is on its way, so nothing blocks the request.
-        return Queued::default();
+        return QueueState::default();
     }
 
     // If the page ends inside this semaphore, the request and further holders may be on a later page.
@@ -275,13 +279,16 @@ fn queued_permit(
 
     let usage = permit_usage(&holders, size.limit(), may_be_on_later_page, reserved);
     let waiters_before = own_position.unwrap_or(waiters.len());
-    Queued { is_queued: own_position.is_some() || may_be_on_later_page, blocked_by: blocked_by(usage, waiters_before) }
+    QueueState {
+        is_queued: own_position.is_some() || may_be_on_later_page,
+        blocked_by: blocked_by(usage, waiters_before),
+    }
 }
 
 /// Returns a string such as "3 of 4 in use, held by ...", or `None` if there are no holders.
 fn permit_usage(holders: &[&PermitEntry], limit: u32, may_have_more: bool, reserved: &[Reservation]) -> Option<String> {
     let descriptions = holders.iter().map(|holder| {
-        holding(holder.session, &process(&holder.client, &holder.host, holder.pid), holder.since_ms, reserved)
+        describe_holder(holder.session, &process(&holder.client, &holder.host, holder.pid), holder.since_ms, reserved)
     });
     let held = held_by(descriptions)?;
     let used: u64 = holders.iter().map(|holder| u64::from(holder.size.weight())).sum();
@@ -290,7 +297,7 @@ fn permit_usage(holders: &[&PermitEntry], limit: u32, may_have_more: bool, reser
 }
 
 /// Describes one holder: a process, a reservation, or a process that has borrowed the lock from a reservation.
-fn holding(session: SessionId, process: &str, since_ms: u64, reserved: &[Reservation]) -> String {
+fn describe_holder(session: SessionId, process: &str, since_ms: u64, reserved: &[Reservation]) -> String {
     // The lock table gives a transferred lock's holder a name such as "parked for 10m by shop".
     if process.starts_with("parked for ") {
         return format!("{process} {} ago, until its transfer ticket is claimed", readable_ms(since_ms));
@@ -330,14 +337,14 @@ mod tests {
     use crate::cluster::lock_pages::examples::{entry, holder, permit, waiter};
 
     #[test]
-    fn the_holder_and_the_clients_before_this_one_are_named_in_one_line() {
+    fn the_holder_and_the_waiters_ahead_are_reported_in_one_line() {
         let own = SessionId(7);
         let first = Holder { client: "indexer-7\u{1b}[31m".into(), since_ms: 3200, ..holder(3) };
         let who = Some("held by indexer-7 [31m (host db1, pid 42) for 3.2 s".to_owned());
         let held = entry("a", std::slice::from_ref(&first), &[]);
-        assert_eq!(queued(&held.into(), own, &[]), Queued { is_queued: false, blocked_by: who });
+        assert_eq!(lock_queue_state(&held.into(), own, &[]), QueueState { is_queued: false, blocked_by: who });
         let held = entry("a", &[first, holder(4)], &[5, 6, 7].map(waiter));
-        let Queued { is_queued: true, blocked_by: Some(who) } = queued(&held.into(), own, &[]) else {
+        let QueueState { is_queued: true, blocked_by: Some(who) } = lock_queue_state(&held.into(), own, &[]) else {
             panic!("in the queue")
         };
         assert!(who.ends_with("for 3.2 s and 1 more; 2 clients are ahead in the queue"), "{who}");
@@ -349,18 +356,18 @@ mod tests {
         let name = first.name.clone();
         let size = first.size;
         let of = |permits: &[PermitEntry], has_more, own| {
-            queued_permit(&name, size, &(permits.to_vec(), has_more), SessionId(own), &[])
+            permit_queue_state(&name, size, &(permits.to_vec(), has_more), SessionId(own), &[])
         };
         let permits = [first, permit("a", 4, None), permit("a", 7, None), permit("ab", 9, Some(0))];
         let who = "2 of 3 in use, held by encoder (host gpu1, pid 42) for 1 min 1 s; 1 client is ahead in the queue";
-        assert_eq!(of(&permits, true, 7), Queued { is_queued: true, blocked_by: Some(who.to_owned()) });
-        assert_eq!(of(&permits, true, 3), Queued::default(), "it was just granted");
+        assert_eq!(of(&permits, true, 7), QueueState { is_queued: true, blocked_by: Some(who.to_owned()) });
+        assert_eq!(of(&permits, true, 3), QueueState::default(), "it was just granted");
         assert!(!of(&permits, true, 9).is_queued);
         assert!(of(&permits[..3], true, 9).is_queued, "the request can be on a later page");
     }
 
     #[test]
     fn a_lock_that_is_free_or_just_granted_is_not_blocked() {
-        assert_eq!(queued(&entry("a", &[holder(7)], &[]).into(), SessionId(7), &[]), Queued::default());
+        assert_eq!(lock_queue_state(&entry("a", &[holder(7)], &[]).into(), SessionId(7), &[]), QueueState::default());
     }
 }

@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use lock_client::{LockName, Operator, QueryError, SessionEntry};
-use lock_http::TAKE_LEASE_MAX;
+use lock_http::REQUEST_LEASE_MAX;
 
 use crate::cluster::users::{self, User};
 
@@ -26,7 +26,7 @@ pub(crate) fn name_prefix(holder: &str) -> String {
 /// granted but not yet turned into a reservation.
 pub(crate) async fn find(operator: &Operator, name: &LockName, holder: &str) -> Result<Vec<User>, QueryError> {
     let (of_lock, of_semaphore) =
-        tokio::try_join!(users::of_lock(operator, name), users::of_semaphore(operator, name))?;
+        tokio::try_join!(users::of_lock(operator, name), users::semaphore_users(operator, name))?;
     let prefix = name_prefix(holder);
     let (mut takes, mut others): (Vec<_>, Vec<_>) =
         of_lock.into_iter().chain(of_semaphore).partition(|user| user.client.starts_with(&prefix));
@@ -34,12 +34,12 @@ pub(crate) async fn find(operator: &Operator, name: &LockName, holder: &str) -> 
     others.retain(|user| user.client == holder);
     if !others.is_empty() {
         let sessions = operator.sessions().await?;
-        takes.extend(others.into_iter().filter(|user| has_lease_of_a_take(user, &sessions)));
+        takes.extend(others.into_iter().filter(|user| has_reserve_lease(user, &sessions)));
     }
     Ok(takes)
 }
 
-fn has_lease_of_a_take(user: &User, sessions: &[SessionEntry]) -> bool {
+fn has_reserve_lease(user: &User, sessions: &[SessionEntry]) -> bool {
     let session = sessions.iter().find(|entry| entry.session == user.session);
-    session.is_some_and(|entry| Duration::from_millis(entry.lease_ms) <= TAKE_LEASE_MAX)
+    session.is_some_and(|entry| Duration::from_millis(entry.lease_ms) <= REQUEST_LEASE_MAX)
 }

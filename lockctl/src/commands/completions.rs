@@ -142,7 +142,7 @@ fn command_with_name_completers(words: &[OsString]) -> Command {
 /// The first names that start with `prefix`. Empty if the cluster does not respond in time.
 fn names(words: &[OsString], prefix: &OsStr, kinds: &[Kind]) -> Vec<CompletionCandidate> {
     let Some(prefix) = prefix.to_str() else { return Vec::new() };
-    let Some(common) = common(words) else { return Vec::new() };
+    let Some(common) = connection_options(words) else { return Vec::new() };
     let mut names = BTreeSet::new();
     let asked = ask(&common, async |client| {
         for kind in kinds {
@@ -157,7 +157,7 @@ fn names(words: &[OsString], prefix: &OsStr, kinds: &[Kind]) -> Vec<CompletionCa
 }
 
 /// Returns the connection options of an incomplete command line.
-fn common(words: &[OsString]) -> Option<Common> {
+fn connection_options(words: &[OsString]) -> Option<Common> {
     let before = words.split_last()?.1;
     let matches = Arguments::command().ignore_errors(true).try_get_matches_from(before).ok()?;
     let mut common = Common::from_arg_matches(&matches).ok()?;

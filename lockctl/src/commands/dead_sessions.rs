@@ -26,7 +26,10 @@ pub(crate) async fn all(client: &Operator) -> Result<Vec<RetainedLocks>, QueryEr
 }
 
 /// The entries of `all` whose session is in `sessions`.
-pub(crate) fn among(mut all: Vec<RetainedLocks>, mut sessions: impl FnMut(SessionId) -> bool) -> Vec<RetainedLocks> {
+pub(crate) fn filter_by_session(
+    mut all: Vec<RetainedLocks>,
+    mut sessions: impl FnMut(SessionId) -> bool,
+) -> Vec<RetainedLocks> {
     all.retain(|dead| sessions(dead.session));
     all
 }
@@ -94,7 +97,7 @@ mod tests {
             "waiting for a client in recovery group 'volume-7' to connect and recover its work"
         );
         assert!(text(&[RetainedLocks { locks: 1, ..dead(0) }], Layout::default()).contains("still holds 1 lock;"));
-        assert_eq!(among(vec![dead(1)], |session| session == SessionId(4)), []);
+        assert_eq!(filter_by_session(vec![dead(1)], |session| session == SessionId(4)), []);
     }
 
     #[test]

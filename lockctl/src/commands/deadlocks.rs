@@ -98,7 +98,7 @@ mod tests {
     use crate::commands::parties::examples::{lock, party};
 
     #[test]
-    fn a_link_says_whether_the_blocker_holds_or_waits_before() {
+    fn a_link_says_whether_the_blocker_holds_the_lock_or_is_ahead_in_the_queue() {
         let link = |name, waiter, blocker, blocker_holds| WaitLink {
             resource: lock(name, &[], &[]).resource,
             waiter: party(waiter),

@@ -57,7 +57,7 @@ pub(crate) async fn end(options: &EndSession, common: &Common) -> Result<u8, Fai
     // A parked lock has been transferred, and waits in a session until its recipient claims it. Ending that session
     // would free the lock before the claim, so it requires `--parked`.
     if !options.parked {
-        for session in parking_sessions(&client).await? {
+        for session in parked_lock_sessions(&client).await? {
             let was_selected = sessions.remove(&session);
             if was_selected {
                 report.parked.push(session);
@@ -85,7 +85,7 @@ pub(crate) async fn end(options: &EndSession, common: &Common) -> Result<u8, Fai
     } else {
         print(&report.text(layout(false)))
     };
-    report.say_consequences(options, reservations);
+    report.explain_consequences(options, reservations);
 
     // Check for an output error last, because a closed pipe has exit status 0 and would hide the other errors.
     requests?;
@@ -111,7 +111,7 @@ async fn selected_sessions(client: &Operator, options: &EndSession) -> Result<BT
 }
 
 /// Returns the sessions of all parked locks.
-async fn parking_sessions(client: &Operator) -> Result<Vec<SessionId>, Failure> {
+async fn parked_lock_sessions(client: &Operator) -> Result<Vec<SessionId>, Failure> {
     match client.parked_locks("").await {
         Ok(parked) => Ok(parked.into_iter().map(|lock| lock.session).collect()),
         // Permission to end sessions does not include permission to list them.
@@ -160,7 +160,7 @@ impl Report {
     }
 
     /// Explains the consequences of ending the sessions on standard error. `reservations` were read beforehand.
-    fn say_consequences(&self, options: &EndSession, mut reservations: Vec<Reservation>) {
+    fn explain_consequences(&self, options: &EndSession, mut reservations: Vec<Reservation>) {
         if options.now && !self.ended.is_empty() {
             say("a previous holder may keep using its locks until its lease expires; until then, only fencing \
                     tokens protect your data");

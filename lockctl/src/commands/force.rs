@@ -57,7 +57,7 @@ pub(crate) async fn release(options: &arguments::ForceRelease, common: &Common) 
         );
         return Err(change.not_found(&line));
     }
-    say_consequences(options, &ended, &reservations);
+    explain_consequences(options, &ended, &reservations);
     printed.map(|()| exit::OK)
 }
 
@@ -65,7 +65,7 @@ pub(crate) async fn release(options: &arguments::ForceRelease, common: &Common) 
 ///
 /// A reservation holds a lock without a process, in a session that has the reservation's id. It can lend the lock to
 /// another session, its borrower.
-fn say_consequences(options: &arguments::ForceRelease, ended: &[ForcedGrant], reservations: &[Reservation]) {
+fn explain_consequences(options: &arguments::ForceRelease, ended: &[ForcedGrant], reservations: &[Reservation]) {
     // Several grants only end together for a shared lock, and a reservation never holds its lock in shared mode.
     let first = ended[0];
     if let Some(lender) = reservations.iter().find(|reservation| reservation.borrower == Some(first.session)) {
@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_refusal_ends_with_its_own_remedy() {
+    fn a_rejection_ends_with_its_own_remedy() {
         let refusal = failure(QueryError::Refused("run 'lockctl end-session 3' instead".into()));
         assert!(refusal.exit == 69 && refusal.line.ends_with("instead"), "{refusal:?}");
         assert!(failure(QueryError::Closed).line.contains("'lockctl status'"));

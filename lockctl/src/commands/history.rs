@@ -13,12 +13,12 @@ use lock_client::{ClientIdentity, Mode};
 
 use crate::cluster::observer::gather;
 use crate::cluster::session::ask;
-use crate::cluster::unreachable::no_cluster;
+use crate::cluster::unreachable::no_primary_failure;
 use crate::options::arguments::Common;
 use crate::options::history::Options;
 use crate::options::usage::wildcard_hint_for;
 use crate::output::failure::{Failure, exit};
-use crate::output::reservation::sentence;
+use crate::output::reservation::summary_line;
 use crate::output::table::{Align, BAD, Layout, Table, WARNING};
 use crate::output::text::{age, client_on_host, lock_name, one_line, process, quoted, readable_ms};
 use crate::output::{layout, print, print_json, say};
@@ -63,14 +63,14 @@ pub(crate) async fn show(options: &Options, common: &Common) -> Result<u8, Failu
         print(&Report { history: &history, options, zone }.render(layout))?;
         // A reservation holds a lock for a named holder, without a process. Each one that still exists gets a line with
         // details that are not in the table, such as its remaining time.
-        let reserved = present_reservations(&history, common).await;
-        print(&reserved.iter().map(|reservation| layout.wrap(&sentence(reservation))).collect::<String>())?;
+        let reserved = existing_reservations(&history, common).await;
+        print(&reserved.iter().map(|reservation| layout.wrap(&summary_line(reservation))).collect::<String>())?;
     }
     Ok(exit::OK)
 }
 
 /// The reservations in the records that still exist. The history does not need a primary, so failures are ignored.
-async fn present_reservations(history: &History, common: &Common) -> Vec<Reservation> {
+async fn existing_reservations(history: &History, common: &Common) -> Vec<Reservation> {
     let names = |is_wanted: fn(&&Record) -> bool| -> BTreeSet<_> {
         history.records.iter().filter(is_wanted).map(|record| record.resource.name()).collect()
     };
@@ -88,10 +88,10 @@ async fn present_reservations(history: &History, common: &Common) -> Vec<Reserva
 async fn unavailable(line: &str, common: &Common) -> Failure {
     let began = Instant::now();
     let cluster = gather(common).await;
-    if cluster.is_answered() {
+    if cluster.has_any_response() {
         Failure::new(exit::UNAVAILABLE, line)
     } else {
-        no_cluster("no member responded", began.elapsed(), &cluster.silent_addresses(), common).await
+        no_primary_failure("no member responded", began.elapsed(), &cluster.silent_addresses(), common).await
     }
 }
 
@@ -209,7 +209,7 @@ impl Report<'_> {
             if record.is_start_estimated { format!("~{start}") } else { start },
             age(record.duration_ms()),
             lock_name(record.resource.name().as_str()),
-            what(record),
+            describe_record(record),
             self.client(&record.identity),
             self.history.identities.get(&record.session).cloned().unwrap_or_default(),
             blockers.map(|blocker| self.client(&blocker.identity)).collect::<Vec<_>>().join(", "),
@@ -237,7 +237,7 @@ fn style(record: &Record) -> Style {
 }
 
 /// "held", "waited, gave up", "ran, failed (3)".
-fn what(record: &Record) -> String {
+fn describe_record(record: &Record) -> String {
     let verb = match (record.kind, record.outcome) {
         (Kind::Wait, Ended::Ongoing) => "still waiting",
         (Kind::Hold, Ended::Ongoing) => "still held",

@@ -9,7 +9,7 @@ use wire::readable;
 use crate::cluster::differences::rules_warnings;
 use crate::cluster::observer::gather;
 use crate::cluster::status::Cluster;
-use crate::cluster::unreachable::{fault_of_endpoints, no_cluster};
+use crate::cluster::unreachable::{no_primary_failure, permanent_endpoint_fault};
 use crate::options::arguments::Common;
 use crate::options::deployment::Wait;
 use crate::output::failure::{Failure, exit};
@@ -20,7 +20,7 @@ use crate::output::{print, print_json, say};
 pub(super) const PAUSE: Duration = Duration::from_millis(200);
 
 /// How long a command waits before saying what it is waiting for.
-const QUIET: Duration = Duration::from_secs(3);
+const PROGRESS_DELAY: Duration = Duration::from_secs(3);
 
 /// Waits until the given member, or every member, is in sync, and then prints the cluster's summary.
 pub(crate) async fn wait(options: &Wait, common: &Common) -> Result<u8, Failure> {
@@ -40,7 +40,7 @@ pub(super) async fn wait_for(options: &Wait, is_new: bool, common: &Common) -> R
             cluster.check_direct()?;
         }
 
-        let verdict = cluster.verdict_on_all();
+        let verdict = cluster.verdict_for_operators();
         let missing = if verdict.serves {
             // Set the target only once, because a backup in a busy cluster is always slightly behind.
             let needed_op = *needed_op.get_or_insert(cluster.commit_op());
@@ -53,7 +53,7 @@ pub(super) async fn wait_for(options: &Wait, is_new: bool, common: &Common) -> R
             return Ok(exit::OK);
         }
 
-        check_time(&cluster, &missing, begun, options.timeout, common).await?;
+        check_timeout(&cluster, &missing, begun, options.timeout, common).await?;
         tokio::time::sleep(PAUSE).await;
     }
 }
@@ -93,7 +93,7 @@ async fn report_success(cluster: &Cluster, summary: &str, common: &Common) -> Re
 
 /// Fails with the lines in `missing` if the timeout has passed, or immediately if no member can ever respond. During a
 /// long wait, prints those lines once.
-pub(super) async fn check_time(
+pub(super) async fn check_timeout(
     cluster: &Cluster,
     missing: &[String],
     begun: Instant,
@@ -102,8 +102,10 @@ pub(super) async fn check_time(
 ) -> Result<(), Failure> {
     static SAID: Once = Once::new();
     let is_over = begun.elapsed() >= timeout;
-    if !cluster.is_answered() && (is_over || is_hopeless(common).await) {
-        return Err(no_cluster("no member responded", begun.elapsed(), &cluster.silent_addresses(), common).await);
+    if !cluster.has_any_response() && (is_over || has_permanent_fault(common).await) {
+        return Err(
+            no_primary_failure("no member responded", begun.elapsed(), &cluster.silent_addresses(), common).await
+        );
     }
     if is_over {
         return Err(Failure::new(
@@ -112,15 +114,18 @@ pub(super) async fn check_time(
         )
         .with_hint("check the members with 'lockctl status', or raise --timeout"));
     }
-    if begun.elapsed() >= QUIET {
+    if begun.elapsed() >= PROGRESS_DELAY {
         SAID.call_once(|| say(&format!("waiting up to {} for the cluster: {}", readable(timeout), missing.join("; "))));
     }
     Ok(())
 }
 
 /// Whether a member needs a certificate that this client lacks, or is too old for it.
-async fn is_hopeless(common: &Common) -> bool {
-    matches!(fault_of_endpoints(common).await, Some(ConnectionFault::CertificateMissing | ConnectionFault::Outdated(_)))
+async fn has_permanent_fault(common: &Common) -> bool {
+    matches!(
+        permanent_endpoint_fault(common).await,
+        Some(ConnectionFault::CertificateMissing | ConnectionFault::Outdated(_))
+    )
 }
 
 /// Returns why member `id` of an active cluster is not in sync yet, as a phrase that can follow "member 2". Returns
@@ -182,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_the_primary_lists_as_in_sync_must_also_answer_serve_and_have_the_ops() {
+    fn a_member_listed_as_in_sync_must_also_respond_be_active_and_have_the_ops() {
         let why = |second| {
             let reports = vec![("m1:1".into(), Ok(status(1, Role::Primary))), ("m2:1".into(), second)];
             why_not_in_sync(&Cluster::new(reports), 2, 9).unwrap_or_default()

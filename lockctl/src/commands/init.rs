@@ -16,8 +16,8 @@ use wire::input;
 use crate::cluster::change::Change;
 use crate::cluster::observer::gather;
 use crate::cluster::status::Cluster;
-use crate::cluster::unreachable::by_reason;
-use crate::commands::in_sync::{self, PAUSE, check_time};
+use crate::cluster::unreachable::group_by_reason;
+use crate::commands::in_sync::{self, PAUSE, check_timeout};
 use crate::options::arguments::Common;
 use crate::options::deployment::{Init, Wait};
 use crate::output::failure::{Failure, exit};
@@ -86,14 +86,14 @@ async fn create_cluster(
         if exists && code.is_none() {
             break;
         }
-        if cluster.is_answered() && !exists {
+        if cluster.has_any_response() && !exists {
             existed_before = false;
         }
 
         // Creating a cluster needs every member's agreement, so wait until all of them respond. For an existing
         // cluster, we only compare the code, and one member is enough for that.
         if exists || cluster.silent_addresses().is_empty() {
-            let is_accepted = show_code(code.map_or("", |code| code.text), &cluster, common).await?;
+            let is_accepted = send_bootstrap_code(code.map_or("", |code| code.text), &cluster, common).await?;
             has_requested_creation |= !exists;
             // Only a member with the same code proves that this is the cluster that the file belongs to.
             if is_accepted && exists {
@@ -161,8 +161,8 @@ async fn pause_unless_timed_out(
     begun: Instant,
     common: &Common,
 ) -> Result<(), Failure> {
-    let missing = [by_reason(&cluster.silent_addresses()), cluster.verdict().lines].concat();
-    check_time(cluster, &missing, begun, options.timeout, common).await?;
+    let missing = [group_by_reason(&cluster.silent_addresses()), cluster.verdict().lines].concat();
+    check_timeout(cluster, &missing, begun, options.timeout, common).await?;
     tokio::time::sleep(PAUSE).await;
     Ok(())
 }
@@ -186,9 +186,9 @@ fn read_code(file: &Path) -> Result<Option<String>, Failure> {
 
 /// Sends the bootstrap code, which may be empty, to the members that have a cluster, or to all members if none has.
 /// Returns whether any accepted it.
-async fn show_code(code: &str, cluster: &Cluster, common: &Common) -> Result<bool, Failure> {
+async fn send_bootstrap_code(code: &str, cluster: &Cluster, common: &Common) -> Result<bool, Failure> {
     let exists = cluster.status.view.is_some();
-    let mut members = cluster.answered();
+    let mut members = cluster.responding_members();
     if exists {
         // A response from a member without a view would prove nothing about the existing cluster.
         members.retain(|id, _| cluster.report_of(*id).is_some_and(|status| status.view.is_some()));

@@ -24,7 +24,7 @@ use crate::commands::semaphores::{self, SemaphoreJson};
 use crate::options::arguments::{Common, Locks};
 use crate::options::usage::wildcard_hint;
 use crate::output::failure::{Failure, exit};
-use crate::output::reservation::{ReservationJson, sentence};
+use crate::output::reservation::{ReservationJson, summary_line};
 use crate::output::table::{Align, Layout, Table};
 use crate::output::text::{age, client_on_host, lock_name, process, quoted, readable_ms};
 use crate::output::{json, layout, print, print_json, say};
@@ -91,7 +91,7 @@ async fn print_as_table(options: &Locks, client: &Operator) -> Result<(), Failur
 
     // In the table, a dead session that retains a lock looks like any other holder.
     let (dead, permits) = tokio::join!(dead_sessions::all(client), first_permits(client, &options.prefix));
-    let dead = dead_sessions::among(dead?, |session| holders.contains(&session));
+    let dead = dead_sessions::filter_by_session(dead?, |session| holders.contains(&session));
     print(&dead_sessions::text(&dead, layout))?;
 
     // The permits are only needed for the hint below, so ignore errors.
@@ -183,7 +183,7 @@ fn waiters(entry: &WatchedLock) -> String {
 
 /// `lockctl inspect`.
 pub(crate) async fn inspect(name: &LockName, common: &Common) -> Result<u8, Failure> {
-    let found = ask(common, async |client| Named::read(name, client).await).await?;
+    let found = ask(common, async |client| NameDetails::read(name, client).await).await?;
     if common.json {
         print_json(&found.json())?;
     } else {
@@ -193,7 +193,7 @@ pub(crate) async fn inspect(name: &LockName, common: &Common) -> Result<u8, Fail
 }
 
 /// Everything that the cluster has under one name.
-pub(super) struct Named {
+pub(super) struct NameDetails {
     lock: WatchedLock,
     parked: Option<ParkedLock>,
     reservations: Vec<Reservation>,
@@ -203,7 +203,7 @@ pub(super) struct Named {
     job: Option<JobState>,
 }
 
-impl Named {
+impl NameDetails {
     pub(super) async fn read(name: &LockName, client: &Operator) -> Result<Self, Failure> {
         // Each read is a commit, but reads that arrive together share one.
         let (lock, forced, dead, entry, jobs, reservations) = tokio::try_join!(
@@ -221,10 +221,10 @@ impl Named {
             ));
         };
         let is_holder = |session: SessionId| lock.holders.iter().any(|held| held.holder.session == session);
-        let dead = dead_sessions::among(dead, is_holder);
+        let dead = dead_sessions::filter_by_session(dead, is_holder);
         let semaphore = if entry.holders.is_empty() && entry.waiters.is_empty() { None } else { Some(entry) };
         let job = jobs.entries.into_iter().find(|state| state.job.run.name == *name);
-        Ok(Named { parked: client.parked(&lock).await?, reservations, lock, forced, dead, semaphore, job })
+        Ok(NameDetails { parked: client.parked(&lock).await?, reservations, lock, forced, dead, semaphore, job })
     }
 
     fn has_lock(&self) -> bool {
@@ -245,7 +245,7 @@ impl Named {
                 let sender = process(&parked.sender.client, &parked.sender.host, parked.sender.pid);
                 lock += &layout.wrap(&format!("parked by {sender}; {}", deadline(parked)));
             }
-            lock += &blocked(&self.forced, layout);
+            lock += &forced_holder_lines(&self.forced, layout);
             lock += &dead_sessions::text(&self.dead, layout);
             paragraphs.push(lock);
         }
@@ -253,7 +253,8 @@ impl Named {
             paragraphs.push(semaphores::details(semaphore, layout));
         }
         if !self.reservations.is_empty() {
-            paragraphs.push(self.reservations.iter().map(|reservation| layout.wrap(&sentence(reservation))).collect());
+            paragraphs
+                .push(self.reservations.iter().map(|reservation| layout.wrap(&summary_line(reservation))).collect());
         }
         if let Some(job) = &self.job {
             paragraphs.push(job.text(layout));
@@ -298,7 +299,7 @@ struct Inspected<'a> {
 
 /// A line for each former holder that was forced to release the lock and has not confirmed it yet. The lock is blocked
 /// until it does.
-fn blocked(forced: &[ForcedGrant], layout: Layout) -> String {
+fn forced_holder_lines(forced: &[ForcedGrant], layout: Layout) -> String {
     let line = |forced: &ForcedGrant| {
         let left = readable_ms(forced.withheld_ms.unwrap_or(0));
         layout.wrap(&format!(
@@ -390,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_differ_only_in_blanks_look_different() {
+    fn names_that_differ_only_in_whitespace_look_different() {
         let text = table(&[entry("a b"), entry("a  b"), entry("注文")], false);
         assert!(text.contains("'a b' ") && text.contains("'a  b' ") && text.contains("注文 "), "{text}");
         assert_eq!(details(&free("a  b"), Layout::default()), "'a  b' is free\n");
@@ -414,11 +415,14 @@ mod tests {
     }
 
     #[test]
-    fn a_blocked_lock_is_explained_and_otherwise_the_json_is_that_of_the_entry() {
+    fn a_blocked_lock_is_explained_and_otherwise_the_json_matches_the_entry() {
         let forced = [ForcedGrant { session: SessionId(3), withheld_ms: Some(1_500) }];
         let line = "blocked: the lock was force-released, but session 3 has not acknowledged that yet; it will be \
                     free in 1.5 s at the latest\n";
-        assert_eq!((blocked(&forced, Layout::default()).as_str(), blocked(&[], Layout::default())), (line, "".into()));
+        assert_eq!(
+            (forced_holder_lines(&forced, Layout::default()).as_str(), forced_holder_lines(&[], Layout::default())),
+            (line, "".into())
+        );
         let json = |forced| {
             serde_json::to_string(&Inspected {
                 entry: (&entry("a")).into(),

@@ -10,7 +10,7 @@ use crate::options::arguments::Arguments;
 use crate::output::failure::{Failure, exit};
 
 /// Writes `lockctl.1`, `lockctl-run.1` and so on to `dir`.
-pub(crate) fn pages(dir: &Path) -> Result<u8, Failure> {
+pub(crate) fn write_pages(dir: &Path) -> Result<u8, Failure> {
     let mut command = Arguments::command().disable_help_subcommand(true);
     command.build();
     write(&command, dir)
@@ -36,7 +36,7 @@ mod tests {
     #[test]
     fn every_command_that_the_help_shows_has_a_man_page() {
         let dir = tempfile::tempdir().expect("a directory");
-        assert_matches!(pages(dir.path()), Ok(exit::OK));
+        assert_matches!(write_pages(dir.path()), Ok(exit::OK));
         for command in Arguments::command().get_subcommands().filter(|command| !command.is_hide_set()) {
             let page = dir.path().join(format!("lockctl-{}.1", command.get_name()));
             let text = std::fs::read_to_string(&page).expect("its page is there");
@@ -47,8 +47,8 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_does_not_exist_is_named() {
-        let failure = pages(Path::new("/nowhere/at/all")).expect_err("it does not exist");
+    fn the_error_names_a_missing_directory() {
+        let failure = write_pages(Path::new("/nowhere/at/all")).expect_err("it does not exist");
         assert!(failure.line.contains("/nowhere/at/all"), "{}", failure.line);
     }
 }

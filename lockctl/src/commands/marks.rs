@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_a_hung_and_a_good_run_look_different() {
+    fn failed_hung_and_successful_runs_look_different() {
         let outcomes = [RunOutcome::Running, RunOutcome::Succeeded, RunOutcome::Failed { status: Some(3) }];
         let at = |now_ms| outcomes.map(|outcome| state(outcome, now_ms).outcome());
         assert_eq!(at(7_200_000), ["running", "succeeded", "failed (3)"]);
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_is_one_line_or_one_object_with_the_promised_keys() {
+    fn a_mark_is_one_line_or_one_object_with_the_documented_keys() {
         let line = shown(state(RunOutcome::Lost, 0).cells(), false).join("  ");
         assert_eq!(line, "'a b'  1970-01-01T01:00:02Z  1970-01-01T02:00:00Z  cron on db1  lost  0 * * * * UTC");
         assert_eq!(

@@ -12,17 +12,17 @@ use wire::readable;
 use crate::cluster::change::Change;
 use crate::cluster::observer::{gather, reason};
 use crate::cluster::status::Cluster;
-use crate::cluster::unreachable::no_cluster;
+use crate::cluster::unreachable::no_primary_failure;
 use crate::options::arguments::{Common, MembersAction};
 use crate::options::values::is_local;
 use crate::output::failure::{Failure, exit};
 use crate::output::{ignore_closed_pipe, print, print_json};
 
 /// Delay between rounds over all endpoints.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Timeout for a promotion that has already started. It needs several flushes on each member.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(30);
-const NOT_TAKEN: &str = "no primary accepted the change";
+const NOT_ACCEPTED: &str = "no primary accepted the change";
 
 /// Checks the action, and asks the primary to make its changes, one at a time. Prints the resulting view, and what the
 /// operator must do next.
@@ -43,7 +43,7 @@ pub(crate) async fn change(action: &MembersAction, common: &Common) -> Result<u8
 
     let mut view = 0;
     for change in changes_of(action) {
-        view = make(&change, action, common).await?;
+        view = apply_change(&change, action, common).await?;
         if !common.json {
             ignore_closed_pipe(print(&report(&change, view_before, view)))?;
         }
@@ -69,15 +69,15 @@ async fn all_members(common: &Common) -> Result<Cluster, Failure> {
         if cluster.status.view.is_some() {
             return cluster.check_direct().map(|()| cluster);
         } else if begun.elapsed() > common.connect_timeout() {
-            return Err(no_cluster(NOT_TAKEN, begun.elapsed(), &cluster.without_view(), common).await);
+            return Err(no_primary_failure(NOT_ACCEPTED, begun.elapsed(), &cluster.without_view(), common).await);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
 /// Sends the change to each endpoint in turn, until the primary makes or rejects it or the timeout expires. Returns the
 /// view that includes the change.
-async fn make(change: &MemberChange, action: &MembersAction, common: &Common) -> Result<u64, Failure> {
+async fn apply_change(change: &MemberChange, action: &MembersAction, common: &Common) -> Result<u64, Failure> {
     let begun = Instant::now();
     let endpoints: Vec<String> = common.endpoints.iter().map(ToString::to_string).collect();
     // Set once a promotion may have started, which then gets a longer timeout.
@@ -99,14 +99,14 @@ async fn make(change: &MemberChange, action: &MembersAction, common: &Common) ->
             match &refusal {
                 // This rejection says nothing about the earlier request.
                 Refusal::Invalid(why) | Refusal::Denied(why) if is_promoting => {
-                    return Err(described(change).unanswered(why));
+                    return Err(describe_change(change).unanswered(why));
                 }
                 Refusal::Invalid(why) => return Err(Failure::usage(why)),
                 Refusal::Denied(why) => return Err(Failure::new(exit::DENIED, why)),
                 // The primary may have made the change. Only a promotion is safe to repeat.
                 Refusal::Unknown if matches!(change, MemberChange::Promote { .. }) => is_promoting = true,
                 Refusal::Unknown => {
-                    return Err(described(change).unanswered("the primary changed or timed out"));
+                    return Err(describe_change(change).unanswered("the primary changed or timed out"));
                 }
                 Refusal::NotPrimary { hint: Some(primary) } => {
                     // A member that has just stopped being the primary may redirect us to itself. Don't ask it again
@@ -126,16 +126,16 @@ async fn make(change: &MemberChange, action: &MembersAction, common: &Common) ->
 
         if is_promoting && begun.elapsed() > PROMOTION_TIMEOUT.max(common.connect_timeout()) {
             let cause = format!("no primary confirmed it within {}", readable(begun.elapsed()));
-            return Err(described(change).unanswered(cause));
+            return Err(describe_change(change).unanswered(cause));
         }
         if !is_promoting && begun.elapsed() > common.connect_timeout() {
-            return Err(no_cluster(NOT_TAKEN, begun.elapsed(), &tried, common).await);
+            return Err(no_primary_failure(NOT_ACCEPTED, begun.elapsed(), &tried, common).await);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
-fn described(change: &MemberChange) -> Change {
+fn describe_change(change: &MemberChange) -> Change {
     let (kind, member) = match change {
         MemberChange::Add { member, .. } => ("addition", member),
         MemberChange::Remove { member } => ("removal", member),
@@ -187,8 +187,8 @@ fn check_address(id: u64, address: &Endpoint, cluster: &Cluster) -> Result<(), F
 /// Rejects a list that would fail halfway, and a removal that would let a restored cluster run alongside another one.
 fn check_removal(ids: &[u64], cluster: &Cluster) -> Result<(), Failure> {
     // A restored cluster waits for its old members. Removing them would end that wait while they are still active.
-    if cluster.is_restored()
-        && let Some(line) = cluster.two_clusters()
+    if cluster.is_in_waiting_period()
+        && let Some(line) = cluster.two_clusters_warning()
     {
         return Err(Failure::usage(line));
     }

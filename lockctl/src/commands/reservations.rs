@@ -23,7 +23,7 @@ use crate::options::locking::LockOptions;
 use crate::options::reservations::{Reserve, Unreserve};
 use crate::options::usage::wildcard_hint_for;
 use crate::output::failure::{Failure, exit};
-use crate::output::reservation::{ReservationJson, sentence, subject, summary};
+use crate::output::reservation::{ReservationJson, subject, summary, summary_line};
 use crate::output::table::{Align, Table};
 use crate::output::text::{age, count, lock_name, one_line, process, quoted};
 use crate::output::{ignore_closed_pipe, layout, print, print_json, say};
@@ -74,7 +74,7 @@ pub(crate) fn reserve(options: &Reserve, common: &Common) -> Result<u8, Failure>
         if common.json {
             print_json(&ReservationJson::from(&reservation))?;
         } else {
-            print(&layout(false).wrap(&sentence(&reservation)))?;
+            print(&layout(false).wrap(&summary_line(&reservation)))?;
         }
         Ok(exit::OK)
     })
@@ -90,11 +90,11 @@ pub(crate) async fn unreserve(options: &Unreserve, common: &Common) -> Result<u8
     let takes = waiting_takes::find(&client, name, holder).await;
 
     // Free by id, so that a delayed call cannot end a later reservation (L41).
-    let own = found(&client, ReservationCall::Find { name: name.clone(), holder: holder.clone() }).await?;
+    let own = query_reservations(&client, ReservationCall::Find { name: name.clone(), holder: holder.clone() }).await?;
     let change = Change::of_lock("release of the reservation", name);
     let mut freed = Vec::new();
     for reservation in &own {
-        freed.extend(change.make(found(&client, ReservationCall::Free { id: reservation.id })).await?);
+        freed.extend(change.make(query_reservations(&client, ReservationCall::Free { id: reservation.id })).await?);
     }
     if own.is_empty() {
         report_no_reservation(&client, options, common).await?;
@@ -116,8 +116,8 @@ pub(crate) async fn unreserve(options: &Unreserve, common: &Common) -> Result<u8
             return Err(error.into());
         }
     };
-    takes.retain(|take| !freed.iter().any(|reservation| ends_with(take, reservation)));
-    if takes.is_empty() { Ok(exit::OK) } else { Err(still_waiting(options, &takes)) }
+    takes.retain(|take| !freed.iter().any(|reservation| is_cancelled_with(take, reservation)));
+    if takes.is_empty() { Ok(exit::OK) } else { Err(still_waiting_failure(options, &takes)) }
 }
 
 /// Prints the reservations that `unreserve` has ended.
@@ -137,7 +137,7 @@ fn print_ended(ended: &[Reservation], common: &Common) -> Result<(), Failure> {
 }
 
 /// Makes a call that returns a list of reservations.
-async fn found(client: &Operator, call: ReservationCall) -> Result<Vec<Reservation>, Failure> {
+async fn query_reservations(client: &Operator, call: ReservationCall) -> Result<Vec<Reservation>, Failure> {
     match client.reservation_call(call).await? {
         ReservationAnswer::Found(reservations) => Ok(reservations),
         _ => Err(Failure::new(
@@ -159,7 +159,7 @@ async fn report_no_reservation(client: &Operator, options: &Unreserve, common: &
             format!("another identity made the reservation of {}; {remedy}", summary(other)),
         ));
     }
-    let other = others.first().map(|other| format!("; {}", sentence(other))).unwrap_or_default();
+    let other = others.first().map(|other| format!("; {}", summary_line(other))).unwrap_or_default();
     let identity = if common.tls.is_some() { " under your TLS identity" } else { "" };
     say(&format!(
         "nothing to release: {} has no reservation for {}{identity}{other}",
@@ -171,12 +171,12 @@ async fn report_no_reservation(client: &Operator, options: &Unreserve, common: &
 
 /// Whether the cluster ended the waiting request along with the freed reservation. It treats the holder's requests for
 /// the same lock or semaphore as retries, unless an operator had ended that reservation (L41).
-fn ends_with(take: &User, freed: &Reservation) -> bool {
+fn is_cancelled_with(take: &User, freed: &Reservation) -> bool {
     !freed.is_forced && take.permit.is_some() == freed.permit.is_some()
 }
 
 /// No call can cancel such a request. Even after `end-session`, its caller would open a new session and wait again.
-fn still_waiting(Unreserve { name, holder }: &Unreserve, takes: &[User]) -> Failure {
+fn still_waiting_failure(Unreserve { name, holder }: &Unreserve, takes: &[User]) -> Failure {
     let mut callers = Vec::new();
     for take in takes {
         if take.client == *holder {
@@ -194,7 +194,7 @@ fn still_waiting(Unreserve { name, holder }: &Unreserve, takes: &[User]) -> Fail
         count(takes.len() as u64, "pending request"),
         callers.join(", ")
     );
-    Failure::new(exit::NOT_HAD, line)
+    Failure::new(exit::NOT_ACQUIRED, line)
 }
 
 /// `lockctl reservations`.

@@ -16,9 +16,9 @@ use crate::output::text::client_on_host;
 use crate::output::{layout, print, print_json, say};
 
 /// Number of top processes to list by lock entries, and again by sessions.
-const LARGEST: usize = 5;
+const TOP_PROCESSES: usize = 5;
 /// Usage at which a row is shown in the warning colour, as a percentage of the limit.
-const NEARLY_FULL: u64 = 80;
+const NEARLY_FULL_PERCENT: u64 = 80;
 
 /// What `usage --json` prints. Scripts rely on these keys being stable.
 #[derive(Serialize)]
@@ -53,8 +53,11 @@ pub(crate) async fn show(common: &Common) -> Result<u8, Failure> {
         }
         sessions => sessions?,
     };
-    let report =
-        Report { resources: &usage.resources, identities: &usage.identities.entries, processes: largest(&sessions) };
+    let report = Report {
+        resources: &usage.resources,
+        identities: &usage.identities.entries,
+        processes: top_processes(&sessions),
+    };
     if common.json {
         print_json(&report)?;
     } else {
@@ -65,7 +68,7 @@ pub(crate) async fn show(common: &Common) -> Result<u8, Failure> {
 }
 
 /// The processes with the most lock entries, followed by those with the most sessions.
-fn largest(sessions: &[OwnedSession]) -> Vec<Process<'_>> {
+fn top_processes(sessions: &[OwnedSession]) -> Vec<Process<'_>> {
     let mut by_process: BTreeMap<_, Vec<&OwnedSession>> = BTreeMap::new();
     for session in sessions {
         by_process.entry((&session.identity, &session.entry.host, session.entry.pid)).or_default().push(session);
@@ -86,8 +89,8 @@ fn largest(sessions: &[OwnedSession]) -> Vec<Process<'_>> {
     });
     let mut processes: Vec<_> = processes.collect();
     processes.sort_by_key(|process| Reverse((process.lock_entries, process.sessions)));
-    processes.get_mut(LARGEST..).unwrap_or_default().sort_by_key(|process| Reverse(process.sessions));
-    processes.truncate(2 * LARGEST);
+    processes.get_mut(TOP_PROCESSES..).unwrap_or_default().sort_by_key(|process| Reverse(process.sessions));
+    processes.truncate(2 * TOP_PROCESSES);
     processes
 }
 
@@ -157,7 +160,7 @@ fn percent(used: u64, limit: u64) -> u64 {
 fn style(percent: u64) -> Style {
     match percent {
         100.. => BAD,
-        NEARLY_FULL.. => WARNING,
+        NEARLY_FULL_PERCENT.. => WARNING,
         _ => Style::new(),
     }
 }
@@ -190,7 +193,7 @@ mod tests {
     fn a_process_with_many_empty_sessions_is_listed_beside_those_with_many_locks() {
         let mut sessions: Vec<_> = (1..=20).map(|pid| session(pid, pid.into())).collect();
         sessions.extend([session(99, 0), session(99, 0), session(20, 7)]);
-        let found = largest(&sessions);
+        let found = top_processes(&sessions);
         assert_eq!(found.iter().map(|it| it.pid).collect::<Vec<_>>(), [20, 19, 18, 17, 16, 99, 15, 14, 13, 12]);
         assert_eq!((found[0].sessions, found[0].lock_entries, found[0].largest_session), (2, 27, SessionId(20)));
     }

@@ -22,7 +22,7 @@ use crate::platform::command_processes::group_of;
 const ENTER: &str = "\x1b[?1049h\x1b[?25l";
 const LEAVE: &str = "\x1b[?25h\x1b[?1049l";
 /// Number of rows to assume if the terminal does not report its height.
-const ROWS: usize = 24;
+const DEFAULT_ROWS: usize = 24;
 
 /// The terminal, while it shows the alternate screen.
 struct Screen {
@@ -160,7 +160,7 @@ pub(crate) async fn watch(
         }
 
         if is_terminal {
-            let rows = tcgetwinsize(stdout()).map_or(ROWS, |size| usize::from(size.ws_row));
+            let rows = tcgetwinsize(stdout()).map_or(DEFAULT_ROWS, |size| usize::from(size.ws_row));
             print(&frame(&text, rows))?;
         } else if common.json {
             print(&format!("{}\n", text.trim_end()))?;
@@ -172,7 +172,7 @@ pub(crate) async fn watch(
 
 /// Returns the output that draws `text` over the previous frame. If some lines do not fit, the last line says how many.
 fn frame(text: &str, rows: usize) -> String {
-    let rows = if rows == 0 { ROWS } else { rows };
+    let rows = if rows == 0 { DEFAULT_ROWS } else { rows };
     let lines: Vec<&str> = text.lines().collect();
     let shown = if lines.len() < rows { lines.len() } else { rows.saturating_sub(2) };
     let mut frame = "\x1b[H".to_owned();
@@ -190,12 +190,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shorter_look_leaves_nothing_of_a_longer_one_on_the_screen() {
+    fn a_shorter_frame_fully_erases_a_longer_one() {
         assert_eq!(frame("ab\nc\n", 24), "\x1b[Hab\x1b[K\nc\x1b[K\n\x1b[J");
     }
 
     #[test]
-    fn a_look_that_is_longer_than_the_screen_does_not_scroll() {
+    fn a_frame_taller_than_the_screen_does_not_scroll() {
         let text = frame(&"line\n".repeat(100), 10);
         assert!(text.contains("... 92 more lines") && text.lines().count() == 10, "{text}");
     }

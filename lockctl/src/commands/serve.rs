@@ -12,9 +12,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::Notify;
 use wire::input::or_variable;
 
-use crate::cluster::observer::{Look, Observer, gather};
+use crate::cluster::observer::{ClusterSnapshot, Observer, gather};
 use crate::cluster::session::{connect, operator};
-use crate::cluster::unreachable::by_reason;
+use crate::cluster::unreachable::group_by_reason;
 use crate::options::arguments::Common;
 use crate::options::serve::Serve;
 use crate::output::failure::{Failure, exit};
@@ -28,7 +28,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// SIGHUP reloads the token and the certificates.
 pub(crate) async fn run(options: Serve, mut common: Common) -> Result<u8, Failure> {
     if let Some(parent) = options.parent {
-        end_with_parent(parent)?;
+        exit_with_parent(parent)?;
     }
     let lease = options.lease;
     let no_signals = |error| Failure::system(format!("cannot listen for signals: {error}"));
@@ -75,7 +75,7 @@ pub(crate) async fn run(options: Serve, mut common: Common) -> Result<u8, Failur
     };
 
     common.client_name.get_or_insert_with(|| "lockctl serve".to_owned());
-    let access = Access { common, lease, observer: Observer::default() };
+    let access = ClusterAccess { common, lease, observer: Observer::default() };
     tokio::select! {
         () = server.run(access, stop.notified()) => {}
         () = second_signal => {}
@@ -84,7 +84,7 @@ pub(crate) async fn run(options: Serve, mut common: Common) -> Result<u8, Failur
 }
 
 /// Arranges for this process to receive SIGTERM when `parent` exits. This is how `lock-server dev` starts the service.
-fn end_with_parent(parent: Pid) -> Result<(), Failure> {
+fn exit_with_parent(parent: Pid) -> Result<(), Failure> {
     let requested = signal_at_end_of_parent(Signal::TERM);
     // There is no signal if the parent had already exited before we asked for one.
     if requested.is_err() || getppid() != Some(parent) {
@@ -100,7 +100,7 @@ async fn bind(options: Serve, common: &Common) -> Result<Server, Failure> {
         token_file: options.token_file,
         https: options.https_cert.zip(options.https_key),
         require_token: options.require_token,
-        trust_local: options.trust_local || trusts_local_by_variable()?,
+        trust_local: options.trust_local || env_trusts_local()?,
         metrics_listen: options.metrics_listen,
         // The cluster goes down with the parent, so no caller could finish anyway.
         stop_timeout: if options.parent.is_some() { Duration::ZERO } else { options.stop_timeout },
@@ -112,7 +112,7 @@ async fn bind(options: Serve, common: &Common) -> Result<Server, Failure> {
     })
 }
 
-fn trusts_local_by_variable() -> Result<bool, Failure> {
+fn env_trusts_local() -> Result<bool, Failure> {
     let parse = |value: &OsStr| match value.to_ascii_lowercase().to_str() {
         Some("true") => Ok(true),
         Some("false") => Ok(false),
@@ -123,13 +123,13 @@ fn trusts_local_by_variable() -> Result<bool, Failure> {
 
 /// Access to the cluster that `lockctl`'s options specify.
 #[derive(Clone)]
-struct Access {
+struct ClusterAccess {
     common: Common,
     lease: Duration,
     observer: Observer,
 }
 
-impl Backend for Access {
+impl Backend for ClusterAccess {
     async fn connect(&self) -> Result<LockClient, String> {
         connect(&self.common, self.lease, CONNECT_TIMEOUT).await.map_err(|failure| failure.line)
     }
@@ -140,13 +140,14 @@ impl Backend for Access {
 
     /// Asks the members for their state, and returns the summary for the HTTP status and the web page.
     async fn overview(&mut self) -> Overview {
-        let Look { cluster, activity, rates } = self.observer.look(&self.common).await;
+        let ClusterSnapshot { cluster, activity, rates } = self.observer.look(&self.common).await;
         let verdict = cluster.verdict_for_clients();
         let commit_op = cluster.commit_op();
-        let summary = if cluster.is_answered() {
+        let summary = if cluster.has_any_response() {
             verdict.lines
         } else {
-            [vec!["no member of the cluster is responding".to_owned()], by_reason(&cluster.silent_addresses())].concat()
+            [vec!["no member of the cluster is responding".to_owned()], group_by_reason(&cluster.silent_addresses())]
+                .concat()
         };
         let members = cluster.status.members.iter().map(|member| MemberState {
             id: member.id,

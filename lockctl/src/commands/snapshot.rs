@@ -17,7 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use wire::input;
 
 use crate::cluster::observer::gather;
-use crate::cluster::unreachable::no_cluster;
+use crate::cluster::unreachable::no_primary_failure;
 use crate::options::arguments::{Common, Save};
 use crate::output::failure::{Failure, exit};
 use crate::output::messages;
@@ -25,7 +25,7 @@ use crate::output::text::{readable_ms, utc};
 use crate::output::{json, print, say};
 
 /// Delay between searches for the primary.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Age in ms above which a new backup triggers a warning. Well-synchronized clocks differ by less.
 const AGE_MAX_MS: u64 = 10_000;
 /// Maximum number of symbolic links to follow, as in the kernel.
@@ -125,7 +125,7 @@ fn open(save: &Save) -> Result<Destination, Failure> {
     // A block device is protected like a file, because its content would be lost.
     let stores_data = existing.is_file() || existing.is_block_device();
     if stores_data && !save.overwrite {
-        return Err(exists(file));
+        return Err(already_exists_failure(file));
     }
     if existing.is_file() {
         return open_partial_file(file);
@@ -138,13 +138,13 @@ fn open(save: &Save) -> Result<Destination, Failure> {
 
 /// Creates the temporary file that will become `file`. For a symbolic link, it will become the link's target.
 fn open_partial_file(file: &Path) -> Result<Destination, Failure> {
-    let path = follow(file).map_err(|error| cannot_write(file, &error))?;
+    let path = resolve_symlinks(file).map_err(|error| cannot_write(file, &error))?;
     let partial = NewFile::new(&path, 0o600).map_err(|error| cannot_write(file, &error))?;
     Ok(Destination::File { partial, path })
 }
 
 /// Resolves symbolic links, even if the target does not exist.
-fn follow(file: &Path) -> io::Result<PathBuf> {
+fn resolve_symlinks(file: &Path) -> io::Result<PathBuf> {
     let mut path = file.to_owned();
     for _ in 0..LINKS_MAX {
         match fs::read_link(&path) {
@@ -170,7 +170,7 @@ async fn write(from: &str, to: Destination, save: &Save, common: &Common) -> Res
             }
             let renamed = if save.overwrite { partial.replace() } else { partial.create() };
             renamed.map_err(|error| match error.kind() {
-                ErrorKind::AlreadyExists => exists(&save.file),
+                ErrorKind::AlreadyExists => already_exists_failure(&save.file),
                 _ => cannot_write(&path, &error),
             })?;
             Ok(header)
@@ -248,17 +248,21 @@ async fn primary(common: &Common) -> Result<String, Failure> {
     let begun = Instant::now();
     loop {
         let cluster = gather(common).await;
-        let verdict = cluster.verdict_on_all();
+        let verdict = cluster.verdict_for_operators();
         if verdict.serves
             && let Some(primary) = cluster.primary()
         {
             return Ok(primary.to_owned());
         }
         if begun.elapsed() >= common.connect_timeout() {
-            if !cluster.is_answered() {
-                return Err(
-                    no_cluster("no member responded", begun.elapsed(), &cluster.silent_addresses(), common).await
-                );
+            if !cluster.has_any_response() {
+                return Err(no_primary_failure(
+                    "no member responded",
+                    begun.elapsed(),
+                    &cluster.silent_addresses(),
+                    common,
+                )
+                .await);
             }
             let line = format!(
                 "{}; to back up from a member that is not the primary, pass --member ADDRESS",
@@ -266,7 +270,7 @@ async fn primary(common: &Common) -> Result<String, Failure> {
             );
             return Err(Failure::new(exit::UNAVAILABLE, line));
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 
@@ -303,7 +307,7 @@ fn describe(file: &Path, header: &BackupHeader, common: &Common) -> Result<Strin
     ))
 }
 
-fn exists(file: &Path) -> Failure {
+fn already_exists_failure(file: &Path) -> Failure {
     Failure::usage(format!("{} already exists; choose another name, or use --overwrite", file.display()))
 }
 

@@ -8,9 +8,9 @@ use serde_json::json;
 
 use crate::cluster::bootstrap;
 use crate::cluster::level::Level;
-use crate::cluster::observer::{Look, Observer, gather, retained_locks, setup_warnings};
+use crate::cluster::observer::{ClusterSnapshot, Observer, gather, retained_locks, setup_warnings};
 use crate::cluster::status::Cluster;
-use crate::cluster::unreachable::no_cluster;
+use crate::cluster::unreachable::no_primary_failure;
 use crate::commands::dead_sessions;
 use crate::commands::screen;
 use crate::options::arguments::{Common, Status};
@@ -37,7 +37,7 @@ pub(crate) async fn show(options: &Status, common: &Common) -> Result<u8, Failur
         cluster.status.kept = retained;
         cluster.status.warnings = cluster.restrictions_and_warnings();
         ignore_closed_pipe(print_json(&cluster.status))?;
-    } else if cluster.is_answered() {
+    } else if cluster.has_any_response() {
         let layout = layout(options.wide);
         let mut text = table(&cluster, options, layout);
         if let Some(level) = &cluster.status.level {
@@ -79,7 +79,7 @@ pub(crate) async fn members(common: &Common) -> Result<u8, Failure> {
     let begun = Instant::now();
     let cluster = gather(common).await;
     if common.json {
-        let listed = cluster.status.members.iter().map(|member| Listed {
+        let listed = cluster.status.members.iter().map(|member| ListedMember {
             id: member.id,
             address: &member.address,
             role: member.role,
@@ -88,7 +88,7 @@ pub(crate) async fn members(common: &Common) -> Result<u8, Failure> {
             pid: member.pid,
         });
         ignore_closed_pipe(print_json(&listed.collect::<Vec<_>>()))?;
-    } else if cluster.is_answered() {
+    } else if cluster.has_any_response() {
         print(&cluster.table(&["APPLIED-OP", "STATE-HASH"]).render(layout(false)))?;
     }
     for warning in cluster.warnings().iter().chain(&cluster.one_address_note()) {
@@ -99,7 +99,7 @@ pub(crate) async fn members(common: &Common) -> Result<u8, Failure> {
 
 /// A member as `members --json` lists it.
 #[derive(Debug, Serialize)]
-struct Listed<'a> {
+struct ListedMember<'a> {
     id: Option<u64>,
     address: &'a str,
     role: Role,
@@ -109,10 +109,10 @@ struct Listed<'a> {
 }
 
 async fn check_answered(cluster: &Cluster, waited: Duration, common: &Common) -> Result<(), Failure> {
-    if cluster.is_answered() {
+    if cluster.has_any_response() {
         Ok(())
     } else {
-        Err(no_cluster("no member responded", waited, &cluster.silent_addresses(), common).await)
+        Err(no_primary_failure("no member responded", waited, &cluster.silent_addresses(), common).await)
     }
 }
 
@@ -120,7 +120,7 @@ async fn check_answered(cluster: &Cluster, waited: Duration, common: &Common) ->
 async fn watch(options: &Status, common: &Common) -> Result<u8, Failure> {
     let mut observer = Observer::default();
     let look = async || {
-        let Look { cluster, activity, rates } = observer.look(common).await;
+        let ClusterSnapshot { cluster, activity, rates } = observer.look(common).await;
         if common.json {
             json(&object(&cluster, activity, rates))
         } else {

@@ -58,7 +58,7 @@ async fn upgrade(cluster: &Cluster, tls: Option<&Tls>) -> Result<lock_client::Le
     let primary = cluster.primary().and_then(|primary| primary.parse().ok()).ok_or(Refusal::ViewChanging)?;
     let mut clock = Vec::new();
     let mut counter = Vec::new();
-    for (id, address) in cluster.answered_in_view() {
+    for (id, address) in cluster.responding_members_in_view() {
         let level = Operator::level_at(&address.parse().map_err(|_| Refusal::Unknown)?, tls).await?;
         // The cluster already uses clock tokens, so the setting no longer matters.
         if level.has_clock_tokens {

@@ -16,7 +16,7 @@ use crate::output::failure::{Failure, exit};
 use crate::output::{is_reader_gone, print, say};
 
 /// How often to check whether the output's reader has gone away.
-const READER_CHECK: Duration = Duration::from_secs(1);
+const READER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Prints events until Ctrl-C or SIGTERM, or until the output's reader has gone away.
 pub(crate) async fn watch(options: &WatchLocks, common: &Common) -> Result<u8, Failure> {
@@ -36,7 +36,7 @@ pub(crate) async fn watch(options: &WatchLocks, common: &Common) -> Result<u8, F
 
 async fn reader_gone() {
     while !is_reader_gone() {
-        tokio::time::sleep(READER_CHECK).await;
+        tokio::time::sleep(READER_CHECK_INTERVAL).await;
     }
 }
 

@@ -15,33 +15,37 @@ pub(crate) fn event_json(event: &WatchEvent, time: Option<&str>) -> Result<Strin
     match event {
         WatchEvent::State(state) => {
             let locks = state.locks.values().map(LockJson::from).collect();
-            timed("state", StateJson { op: state.op, locks }, time)
+            timestamped_json("state", StateJson { op: state.op, locks }, time)
         }
         WatchEvent::Change(LockEvent { op, name, change }) => {
-            let json = |event, details| timed(event, ChangeJson { op: *op, name, details }, time);
+            let json = |event, details| timestamped_json(event, ChangeJson { op: *op, name, details }, time);
             match change {
                 LockChange::Granted(Holder { session, client, host, pid, mode, token, .. }) => {
-                    json("granted", Details::session(session).of(client, host, *pid, *mode).with(token))
+                    json("granted", Details::session(session).with_client(client, host, *pid, *mode).with_token(token))
                 }
-                LockChange::Downgraded { session, token } => json("downgraded", Details::session(session).with(token)),
+                LockChange::Downgraded { session, token } => {
+                    json("downgraded", Details::session(session).with_token(token))
+                }
                 LockChange::Published { session, token, value } => {
-                    json("value", Details { value: Some(value), ..Details::session(session).with(token) })
+                    json("value", Details { value: Some(value), ..Details::session(session).with_token(token) })
                 }
-                LockChange::Released { session, token } => json("released", Details::session(session).with(token)),
-                LockChange::Lost { session, token } => json("lost", Details::session(session).with(token)),
+                LockChange::Released { session, token } => {
+                    json("released", Details::session(session).with_token(token))
+                }
+                LockChange::Lost { session, token } => json("lost", Details::session(session).with_token(token)),
                 LockChange::Waiting(Waiter { session, client, host, pid, mode, .. }) => {
-                    json("waiting", Details::session(session).of(client, host, *pid, *mode))
+                    json("waiting", Details::session(session).with_client(client, host, *pid, *mode))
                 }
                 LockChange::Left { session } => json("left", Details::session(session)),
             }
         }
-        WatchEvent::Silent => timed("silent", (), time),
-        WatchEvent::Resumed => timed("resumed", (), time),
-        _ => timed("unknown", (), time),
+        WatchEvent::Silent => timestamped_json("silent", (), time),
+        WatchEvent::Resumed => timestamped_json("resumed", (), time),
+        _ => timestamped_json("unknown", (), time),
     }
 }
 
-pub(super) fn timed(
+pub(super) fn timestamped_json(
     event: &'static str,
     content: impl Serialize,
     time: Option<&str>,
@@ -96,11 +100,11 @@ impl<'a> Details<'a> {
         Details { session: *session, client: None, token: None, value: None }
     }
 
-    fn of(self, client: &'a str, host: &'a str, pid: u32, mode: Mode) -> Self {
+    fn with_client(self, client: &'a str, host: &'a str, pid: u32, mode: Mode) -> Self {
         Details { client: Some(ClientJson { client, host, pid, mode }), ..self }
     }
 
-    fn with(self, token: &FencingToken) -> Self {
+    fn with_token(self, token: &FencingToken) -> Self {
         Details { token: Some(*token), ..self }
     }
 }
@@ -180,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn each_event_is_one_json_object_with_the_promised_keys() {
+    fn each_event_is_one_json_object_with_the_documented_keys() {
         let json = |event: &WatchEvent| event_json(event, None).expect("plain data");
         let mut state = WatchedState { op: 9, ..WatchedState::default() };
         let lock = WatchedLock::from(entry("a", &[holder(3)], &[]));
@@ -200,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn each_event_is_one_line_for_people() {
+    fn each_event_is_one_human_readable_line() {
         let text = event_text(&change(LockChange::Waiting(waiter(4))));
         assert_eq!(text, "      12  waiting     'a b'  exclusive, web, session 4\n");
         let value = LockValue::new("a\nb").expect("a value");

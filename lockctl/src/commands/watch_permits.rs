@@ -7,7 +7,7 @@ use lock_client::{LockName, PermitChange, PermitEntry, PermitEvent, SemaphoreEnt
 use serde::Serialize;
 
 use crate::commands::semaphores::{PermitJson, SemaphoreJson};
-use crate::commands::watch_lines::{line, timed};
+use crate::commands::watch_lines::{line, timestamped_json};
 use crate::output::text::{count, one_line};
 
 #[derive(Serialize)]
@@ -25,12 +25,12 @@ struct ChangeJson<'a> {
 }
 
 pub(super) fn state_json(op: u64, state: &[SemaphoreEntry], time: Option<&str>) -> serde_json::Result<String> {
-    timed("semaphores", StateJson { op, semaphores: state.iter().map(SemaphoreJson::from).collect() }, time)
+    timestamped_json("semaphores", StateJson { op, semaphores: state.iter().map(SemaphoreJson::from).collect() }, time)
 }
 
 pub(super) fn change_json(event: &PermitEvent, time: Option<&str>) -> serde_json::Result<String> {
     let PermitEvent { op, change, permit } = event;
-    timed(event_name(*change), ChangeJson { op: *op, name: &permit.name, permit: permit.into() }, time)
+    timestamped_json(event_name(*change), ChangeJson { op: *op, name: &permit.name, permit: permit.into() }, time)
 }
 
 pub(super) fn state_text(op: u64, state: &[SemaphoreEntry]) -> String {
@@ -77,7 +77,7 @@ mod tests {
     use crate::cluster::lock_pages::examples::permit;
 
     #[test]
-    fn a_change_of_a_permit_is_one_line_or_one_object_with_the_promised_keys() {
+    fn a_permit_change_is_one_line_or_one_object_with_the_documented_keys() {
         let event = PermitEvent { op: 12, change: PermitChange::Granted, permit: permit("a b", 3, Some(1)) };
         assert_eq!(
             change_text(&event),

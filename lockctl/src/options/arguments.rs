@@ -270,7 +270,7 @@ pub(crate) enum Action {
 
 impl Action {
     /// Whether the command connects to the cluster.
-    pub(crate) fn asks_the_cluster(&self) -> bool {
+    pub(crate) fn connects_to_cluster(&self) -> bool {
         use Action::{Complete, Completions, Credentials, Exec, Man, Release, Snapshot, Watchdog};
         !matches!(
             self,
@@ -498,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn global_flags_stand_before_or_after_the_command_and_addresses_can_be_repeated() {
+    fn global_flags_go_before_or_after_the_command_and_addresses_can_be_repeated() {
         for line in [
             ["lockctl", "--json", "--endpoints", "h:1,h:2", "status"],
             ["lockctl", "status", "--json", "--endpoints", "h:1,h:2"],

@@ -10,7 +10,7 @@ use wire::secret::can_be_secret;
 use crate::options::values::outage_grace;
 
 /// The system-wide file.
-const HOST_FILE: &str = "/etc/plumeria/lockctl.toml";
+const SYSTEM_FILE: &str = "/etc/plumeria/lockctl.toml";
 /// The per-user file, relative to the user's configuration directory.
 const USER_FILE: &str = "plumeria/lockctl.toml";
 /// Maximum size of a configuration file.
@@ -34,7 +34,7 @@ pub(super) fn default_files() -> Vec<PathBuf> {
     // The XDG Base Directory Specification says to ignore a relative path.
     let directory = |name| variable(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let user = directory("XDG_CONFIG_HOME").or_else(|| Some(directory("HOME")?.join(".config")));
-    user.map(|user| user.join(USER_FILE)).into_iter().chain([HOST_FILE.into()]).filter(|file| file.exists()).collect()
+    user.map(|user| user.join(USER_FILE)).into_iter().chain([SYSTEM_FILE.into()]).filter(|file| file.exists()).collect()
 }
 
 impl Settings {
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_accepted_as_people_write_it() {
+    fn common_variations_of_a_config_file_are_accepted() {
         let expected =
             Settings { endpoints: "a:1,b:2".parse().ok(), tls_cert: Some("/etc/me.pem".into()), ..Settings::default() };
         assert_eq!(parsed(PLAIN), Ok(expected));
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_has_its_line_and_its_cause() {
+    fn an_error_reports_its_line_and_cause() {
         for (line, expected) in [
             ("tls-crt = \"a\"", "unknown key 'tls-crt'; the keys are endpoints"),
             ("[lockctl]", "without a [section]"),
@@ -188,7 +188,7 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
 
         #[test]
-        fn any_text_gives_settings_or_an_error_in_one_of_its_lines(
+        fn any_input_gives_settings_or_an_error_with_a_valid_line_number(
             parts in prop::collection::vec(select(vec!["endpoints", "tls-ca", "=", "\"", "a:1", "[", "]", ",", "\n", "\r", "#", "ö"]), 0..16),
         ) {
             let text = parts.concat();

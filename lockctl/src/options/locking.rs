@@ -54,32 +54,32 @@ impl LockOptions {
 }
 
 /// Options that do not go together with those of [`OnceOptions`].
-const NOT_ONCE: [&str; 5] = ["shared", "try_only", "value", "limit", "weight"];
+const CONFLICTS_WITH_ONCE: [&str; 5] = ["shared", "try_only", "value", "limit", "weight"];
 
 /// The options of `run` for scheduled jobs.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Options for scheduled jobs")]
 pub(crate) struct OnceOptions {
     /// Run the command on only one host each time this cron expression is due, such as '0 3 * * *'
-    #[arg(long, value_name = "CRON", group = "periods", conflicts_with_all = NOT_ONCE, conflicts_with = "offset")]
+    #[arg(long, value_name = "CRON", group = "periods", conflicts_with_all = CONFLICTS_WITH_ONCE, conflicts_with = "offset")]
     pub(crate) schedule: Option<String>,
     /// Time zone that your scheduler uses for the --schedule expression, such as UTC or Europe/London
     #[arg(long, alias = "timezone", value_name = "ZONE", requires = "schedule")]
-    #[arg(conflicts_with_all = NOT_ONCE, conflicts_with_all = ["once_per", "offset"])]
+    #[arg(conflicts_with_all = CONFLICTS_WITH_ONCE, conflicts_with_all = ["once_per", "offset"])]
     pub(crate) time_zone: Option<String>,
     /// Run the command on only one host in each period of this length, such as 1h or 1d
-    #[arg(long, value_name = "TIME", value_parser = period, group = "periods", conflicts_with_all = NOT_ONCE)]
+    #[arg(long, value_name = "TIME", value_parser = period, group = "periods", conflicts_with_all = CONFLICTS_WITH_ONCE)]
     pub(crate) once_per: Option<Duration>,
     /// Shift the --once-per periods later by this much. Periods are counted from 1970 in UTC [default: 0s]
-    #[arg(long, value_name = "TIME", value_parser = offset, requires = "once_per", conflicts_with_all = NOT_ONCE)]
+    #[arg(long, value_name = "TIME", value_parser = offset, requires = "once_per", conflicts_with_all = CONFLICTS_WITH_ONCE)]
     pub(crate) offset: Option<Duration>,
     /// Mark the period as done only if the command succeeds, so that another call can retry
-    #[arg(long, requires = "periods", conflicts_with_all = NOT_ONCE)]
+    #[arg(long, requires = "periods", conflicts_with_all = CONFLICTS_WITH_ONCE)]
     pub(crate) retry_failed: bool,
 }
 
 /// Options with which a run holds something other than a plain exclusive lock.
-const NOT_PASSED: [&str; 9] =
+const CONFLICTS_WITH_TRANSFER: [&str; 9] =
     ["holder", "shared", "limit", "weight", "schedule", "time_zone", "once_per", "offset", "retry_failed"];
 
 /// The options of `run` that pass a lock from one run to the next.
@@ -87,24 +87,24 @@ const NOT_PASSED: [&str; 9] =
 #[command(next_help_heading = "Options for passing a lock to another process")]
 pub(crate) struct TicketOptions {
     /// If the command succeeds, park the lock for a later run, and write its ticket to this file. Requires --within
-    #[arg(long, value_name = "FILE", requires = "within", conflicts_with_all = NOT_PASSED)]
+    #[arg(long, value_name = "FILE", requires = "within", conflicts_with_all = CONFLICTS_WITH_TRANSFER)]
     pub(crate) transfer: Option<PathBuf>,
     /// Release a transferred lock if no run claims it within this time, at most 1h
-    #[arg(long, value_name = "TIME", value_parser = within, requires = "transfer", conflicts_with_all = NOT_PASSED)]
+    #[arg(long, value_name = "TIME", value_parser = within, requires = "transfer", conflicts_with_all = CONFLICTS_WITH_TRANSFER)]
     pub(crate) within: Option<Duration>,
     /// Claim a parked lock with the ticket in this file. If the ticket is spent (used, cancelled or expired),
     /// wait for the lock as usual
-    #[arg(long, value_name = "FILE", conflicts_with_all = NOT_PASSED, conflicts_with_all = ["claim", "claim_env"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = CONFLICTS_WITH_TRANSFER, conflicts_with_all = ["claim", "claim_env"])]
     pub(crate) ticket: Option<PathBuf>,
     /// Like --ticket, but read the ticket from this environment variable
-    #[arg(long, value_name = "VARIABLE", conflicts_with_all = NOT_PASSED)]
+    #[arg(long, value_name = "VARIABLE", conflicts_with_all = CONFLICTS_WITH_TRANSFER)]
     #[arg(conflicts_with_all = ["ticket", "claim", "claim_env"])]
     pub(crate) ticket_env: Option<String>,
     /// Like --ticket, but exit with code 76 if the ticket is spent
-    #[arg(long, value_name = "FILE", conflicts_with_all = NOT_PASSED, conflicts_with_all = ["wait", "try_only"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = CONFLICTS_WITH_TRANSFER, conflicts_with_all = ["wait", "try_only"])]
     pub(crate) claim: Option<PathBuf>,
     /// Like --claim, but read the ticket from this environment variable
-    #[arg(long, value_name = "VARIABLE", conflicts_with_all = NOT_PASSED)]
+    #[arg(long, value_name = "VARIABLE", conflicts_with_all = CONFLICTS_WITH_TRANSFER)]
     #[arg(conflicts_with_all = ["wait", "try_only", "claim"])]
     pub(crate) claim_env: Option<String>,
 }
@@ -135,7 +135,7 @@ pub(crate) struct Acquire {
 }
 
 /// Arguments that need the name of the lock before the run.
-const NOT_ANY: [&str; 13] = [
+const CONFLICTS_WITH_ANY: [&str; 13] = [
     "all",
     "holder",
     "names",
@@ -196,7 +196,7 @@ pub(crate) struct Run {
     #[arg(long)]
     pub(crate) all: bool,
     /// Take the first free lock out of several. Repeat the flag for each lock
-    #[arg(long, value_name = "NAME", value_parser = one_name, conflicts_with_all = NOT_ANY)]
+    #[arg(long, value_name = "NAME", value_parser = one_name, conflicts_with_all = CONFLICTS_WITH_ANY)]
     pub(crate) any: Vec<LockName>,
     /// The command and its arguments
     #[arg(required = true, last = true, value_name = "COMMAND")]
@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_the_two_dashes_is_the_command_with_all_its_flags() {
+    fn everything_after_the_double_dash_is_the_command_with_its_flags() {
         let line = ["lockctl", "run", "--shared", "--all", "a", "b", "--wait", "2s", "--", "cmd", "--json", "--", "x"];
         let Action::Run(mut run) = parsed(&line).action else { panic!("run") };
         assert_eq!(run.complete(), Ok(()));
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_start_with_a_dash_stand_between_two_pairs_of_dashes() {
+    fn names_that_start_with_a_dash_go_between_two_double_dashes() {
         let run = |line: &[&str]| {
             let Action::Run(mut run) = parsed(&[&["lockctl", "run"], line].concat()).action else { panic!("run") };
             run.complete().map(|()| (run.names.iter().map(ToString::to_string).collect::<Vec<_>>(), run.command))

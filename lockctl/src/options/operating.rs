@@ -47,7 +47,7 @@ pub(crate) struct DeleteMark {
     #[arg(value_parser = lock_name)]
     pub(crate) name: Option<LockName>,
     /// Delete the marks of all jobs with this name prefix
-    #[arg(long, value_name = "TEXT", value_parser = selector("all marks"))]
+    #[arg(long, value_name = "TEXT", value_parser = non_empty_selector("all marks"))]
     pub(crate) prefix: Option<String>,
 }
 
@@ -74,7 +74,7 @@ pub(crate) struct EndSession {
     #[arg(value_parser = lock_http::id_or_token)]
     pub(crate) sessions: Vec<u64>,
     /// End all sessions with this client identity, as shown by 'usage'
-    #[arg(long, value_name = "NAME", value_parser = selector("all sessions without an identity"))]
+    #[arg(long, value_name = "NAME", value_parser = non_empty_selector("all sessions without an identity"))]
     pub(crate) identity: Option<String>,
     /// Free locks and permits without waiting for the lease to expire
     #[arg(long)]
@@ -143,7 +143,7 @@ Examples:
   lockctl usage --json | jq '.resources[] | select(.used > .limit * 0.8)'";
 
 /// Refuses the empty text, which is what a script passes if its variable is not set.
-fn selector(everything: &'static str) -> impl Fn(&str) -> Result<String, String> + Clone {
+fn non_empty_selector(everything: &'static str) -> impl Fn(&str) -> Result<String, String> + Clone {
     move |text| {
         if text.is_empty() {
             Err(format!("an empty value is not allowed, because it would select {everything}"))

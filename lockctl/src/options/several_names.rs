@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_corrected_lines_keep_the_options_and_omit_the_arguments_of_the_command() {
+    fn suggested_command_lines_keep_the_options_and_omit_the_commands_arguments() {
         for (typed, one, all) in [
             ("run a env -- toast", "run a -- env", "run --all a env"),
             ("run a login toast -- x", "run a -- login", "run --all a login"),

@@ -11,10 +11,10 @@ use crate::output::text::{quoted, shell_argument};
 /// Maximum length of an invalid value that a message repeats.
 const SHOWN_VALUE_MAX_BYTES: usize = 200;
 /// Commands whose positional argument is a lock name.
-const TAKE_A_NAME: [&str; 8] =
+const COMMANDS_WITH_LOCK_NAME: [&str; 8] =
     ["acquire", "release", "holds", "inspect", "force-release", "locks", "why", "delete-mark"];
 /// Commands from other tools, and what to write instead. The parser would only suggest similar spellings.
-const OTHER_NAMES: [(&str, &str); 8] = [
+const FOREIGN_COMMANDS: [(&str, &str); 8] = [
     ("transfer", "'lockctl run --transfer FILE --within TIME NAME -- COMMAND'"),
     ("claim", "'lockctl run --claim FILE NAME -- COMMAND'"),
     ("lock", "'lockctl run NAME -- COMMAND', or 'lockctl acquire --pid $$ NAME' in a script"),
@@ -48,7 +48,7 @@ pub(crate) fn explain(arguments: &[OsString], error: &clap::Error) -> String {
     if let Some(message) = line.explain_dashed_value() {
         return message;
     }
-    if let Some(message) = line.explain_option_of_run() {
+    if let Some(message) = line.explain_run_only_option() {
         return message;
     }
 
@@ -108,7 +108,7 @@ impl<'a> CommandLine<'a> {
             return None;
         }
         let typed = self.error.get(ContextKind::InvalidSubcommand)?.to_string();
-        if let Some((name, instead)) = OTHER_NAMES.iter().find(|(name, _)| *name == typed) {
+        if let Some((name, instead)) = FOREIGN_COMMANDS.iter().find(|(name, _)| *name == typed) {
             return Some(format!("there is no command '{name}'; use {instead}"));
         }
 
@@ -135,7 +135,7 @@ impl<'a> CommandLine<'a> {
     }
 
     /// Returns a message if `acquire` was given an option that only `run` supports.
-    fn explain_option_of_run(&self) -> Option<String> {
+    fn explain_run_only_option(&self) -> Option<String> {
         if self.command != "acquire" {
             return None;
         }
@@ -257,7 +257,7 @@ fn remedy_for_unknown_word(command: &str, word: &str) -> Option<String> {
     if command == "run" {
         return Some(format!("if that is a lock name, use: lockctl run {name} -- COMMAND"));
     }
-    if TAKE_A_NAME.contains(&command) {
+    if COMMANDS_WITH_LOCK_NAME.contains(&command) {
         // No options can follow `--`, so put the required one first.
         let options = match command {
             "force-release" => " --token TOKEN",

@@ -213,12 +213,12 @@ mod tests {
     }
 
     #[test]
-    fn a_duration_that_could_overflow_the_clock_is_shortened() {
+    fn a_duration_that_could_overflow_the_clock_is_clamped() {
         assert_eq!(duration("9999y"), Ok(DURATION_MAX));
     }
 
     #[test]
-    fn a_member_address_is_one_that_others_can_reach() {
+    fn a_member_address_must_be_reachable_by_other_members() {
         for text in ["10.0.0.4:7101", "db4.example:7101", "[2001:db8::4]:7101", "unix:/run/plumeria/4"] {
             assert!(member_address(text).is_ok(), "{text}");
         }

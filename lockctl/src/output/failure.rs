@@ -26,7 +26,7 @@ pub mod exit {
     /// An operation on this host failed (EX_OSERR).
     pub const SYSTEM: u8 = 71;
     /// Another client held the lock for too long (EX_TEMPFAIL).
-    pub const NOT_HAD: u8 = 75;
+    pub const NOT_ACQUIRED: u8 = 75;
     /// The lock was lost while it was held.
     pub const LOST: u8 = 76;
     /// The cluster's access rules do not allow the operation (EX_NOPERM).
@@ -153,7 +153,7 @@ impl From<AcquireError> for Failure {
         match error {
             AcquireError::Name(error) => Failure::usage(error),
             AcquireError::Set(error) => Failure::usage(error),
-            AcquireError::Timeout { .. } => Failure::new(exit::NOT_HAD, error),
+            AcquireError::Timeout { .. } => Failure::new(exit::NOT_ACQUIRED, error),
             AcquireError::Denied(_) => Failure::new(exit::DENIED, error),
             AcquireError::Limit(_) | AcquireError::SessionLost | AcquireError::Closed => {
                 Failure::new(exit::UNAVAILABLE, error)
@@ -209,7 +209,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_error_has_the_exit_status_that_the_help_promises() {
+    fn each_error_has_the_exit_status_documented_in_the_help() {
         let timeout = AcquireError::Timeout { waited: Duration::from_secs(1), reason: "others hold it" };
         assert_eq!(Failure::from(timeout).exit, 75);
         assert_eq!(Failure::from(AcquireError::Limit("full".into())).exit, 69);
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_open_has_the_exit_status_of_its_specified_class() {
+    fn a_rejected_session_open_has_the_exit_status_of_its_error_class() {
         let rows = include_str!("../../../spec/errors.txt").lines().map(|line| line.splitn(3, ' ').collect::<Vec<_>>());
         let refusals: Vec<_> = rows.filter(|row| matches!(row[..], [_, "Invalid" | "Denied", _])).collect();
         assert!(refusals.iter().any(|row| row[0] == "no-rule"));

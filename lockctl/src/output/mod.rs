@@ -16,7 +16,7 @@ use crate::output::failure::{Failure, exit};
 use crate::output::table::Layout;
 
 /// Width to assume if the terminal does not report its own.
-const COLUMNS: usize = 80;
+const DEFAULT_COLUMNS: usize = 80;
 /// A terminal that reports fewer columns is treated as this wide.
 const COLUMNS_MIN: usize = 40;
 
@@ -31,7 +31,7 @@ pub(crate) fn layout(is_wide: bool) -> Layout {
 /// The width of a terminal.
 pub(crate) fn columns(terminal: impl AsFd) -> usize {
     match tcgetwinsize(terminal).map_or(0, |size| usize::from(size.ws_col)) {
-        0 => COLUMNS,
+        0 => DEFAULT_COLUMNS,
         columns => columns.max(COLUMNS_MIN),
     }
 }
@@ -48,7 +48,7 @@ pub(crate) fn say(line: &str) {
 }
 
 /// Reports a failure after `prefix`. A terminal gets the hint on a second line, and a log gets a single line.
-pub(crate) fn say_with_hint(prefix: &str, failure: &Failure) {
+pub(crate) fn report_with_hint(prefix: &str, failure: &Failure) {
     match failure.parts() {
         (problem, Some(hint)) if stderr().is_terminal() => say(&format!("{prefix}{problem}\nhint: {hint}")),
         _ => say(&format!("{prefix}{}", failure.line)),
@@ -58,7 +58,7 @@ pub(crate) fn say_with_hint(prefix: &str, failure: &Failure) {
 /// Reports a failure unless it is quiet, and returns its exit status.
 pub(crate) fn say_failure(failure: Failure) -> u8 {
     if !failure.line.is_empty() {
-        say_with_hint("", &failure);
+        report_with_hint("", &failure);
     }
     failure.exit
 }
@@ -66,7 +66,7 @@ pub(crate) fn say_failure(failure: Failure) -> u8 {
 /// Reports an unknown outcome as text and as JSON, and returns its exit status. Other failures are passed through.
 ///
 /// The JSON goes to stderr, because a script such as `reserve --json | jq -r .name` would mistake it for a result.
-pub(crate) fn say_unknown_outcome_as_json(failure: Failure) -> Result<u8, Failure> {
+pub(crate) fn report_unknown_outcome_as_json(failure: Failure) -> Result<u8, Failure> {
     let Some(check) = &failure.check else { return Err(failure) };
     say(&failure.line);
     messages::write(format!("{}\n", serde_json::json!({ "outcome": failure.outcome(), "check": check })));

@@ -73,6 +73,6 @@ pub(crate) fn summary(reservation: &Reservation) -> String {
 }
 
 /// "staging: reserved by alice ... (id 7)".
-pub(crate) fn sentence(reservation: &Reservation) -> String {
+pub(crate) fn summary_line(reservation: &Reservation) -> String {
     format!("{}: {} (id {})", subject(reservation), describe(reservation), reservation.id)
 }

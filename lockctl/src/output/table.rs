@@ -5,14 +5,14 @@
 
 use clap::builder::styling::{AnsiColor, Style};
 
-use crate::output::text::{cut, one_line, width, wrap};
+use crate::output::text::{one_line, truncate, width, wrap};
 
 /// Number of spaces between columns.
 const GAP: usize = 2;
 /// A column is never truncated to fewer terminal columns than this.
-const CUT_MIN: usize = 8;
+const TRUNCATED_WIDTH_MIN: usize = 8;
 /// A column up to this width is never truncated. The word "exclusive" fits.
-const WHOLE_MAX: usize = 9;
+const UNTRUNCATED_WIDTH_MAX: usize = 9;
 
 /// How text is laid out for its reader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -107,7 +107,7 @@ impl Table {
         for (style, row) in rows {
             let mut line = String::new();
             for ((cell, columns), (_, align)) in row.iter().zip(&widths).zip(&self.columns) {
-                let cell = cut(cell, *columns);
+                let cell = truncate(cell, *columns);
                 let padding = " ".repeat(columns - width(&cell));
                 match align {
                     Align::Left => line += &format!("{cell}{padding}"),
@@ -127,7 +127,7 @@ impl Table {
         let mut widths = self.widths.clone();
         let Some(limit) = limit else { return widths };
         while widths.iter().sum::<usize>() + GAP * (widths.len() - 1) > limit {
-            let Some(column) = self.column_to_cut(&widths, limit) else { break };
+            let Some(column) = self.column_to_truncate(&widths, limit) else { break };
             widths[column] -= 1;
         }
         widths
@@ -135,13 +135,14 @@ impl Table {
 
     /// Returns the widest text column that can be truncated further. The first text column, which identifies the row,
     /// keeps a third of the line for as long as others can be truncated.
-    fn column_to_cut(&self, widths: &[usize], limit: usize) -> Option<usize> {
+    fn column_to_truncate(&self, widths: &[usize], limit: usize) -> Option<usize> {
         let name_column = self.columns.iter().position(|(_, align)| *align == Align::Left);
         let mut widest: Option<usize> = None;
         let mut last_resort = None;
         for (column, (_, align)) in self.columns.iter().enumerate() {
             let uncut_width = self.widths[column];
-            let can_be_cut = *align == Align::Left && uncut_width > WHOLE_MAX && widths[column] > CUT_MIN;
+            let can_be_cut =
+                *align == Align::Left && uncut_width > UNTRUNCATED_WIDTH_MAX && widths[column] > TRUNCATED_WIDTH_MIN;
             if !can_be_cut {
                 continue;
             }
@@ -162,7 +163,7 @@ mod tests {
     const PLAIN: Layout = Layout { columns: None, has_colour: false };
 
     #[test]
-    fn columns_are_aligned_by_display_width_and_no_line_ends_in_blanks() {
+    fn columns_are_aligned_by_display_width_without_trailing_spaces() {
         let mut table = Table::new(&[("NAME", Align::Left), ("TOKEN", Align::Right), ("BY", Align::Left)]);
         table.row(["orders/42".into(), "7".into(), "x".into()]);
         table.row(["倉庫".into(), "123456".into(), String::new()]);
@@ -180,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_fits_the_terminal_and_cuts_the_name_of_a_row_last() {
+    fn a_table_fits_the_terminal_and_truncates_the_name_column_last() {
         let mut table = Table::new(&[("NAME", Align::Left), ("HOLDER", Align::Left), ("FOR", Align::Right)]);
         table.row(["orders/42".into(), "h".repeat(100), "1m 1s".into()]);
         let text = table.render(Layout { columns: Some(40), has_colour: false });
@@ -192,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_name_does_not_cut_the_mode_of_a_lock() {
+    fn a_long_name_does_not_truncate_the_lock_mode() {
         let mut table = Table::new(&[("NAME", Align::Left), ("MODE", Align::Left)]);
         table.row(["n".repeat(100), "exclusive".into()]);
         let text = table.render(Layout { columns: Some(80), has_colour: false });
@@ -200,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn one_long_name_does_not_cut_the_holders() {
+    fn one_long_name_does_not_truncate_the_holders() {
         let columns = [("NAME", Align::Left), ("MODE", Align::Left), ("HOLDER", Align::Left)];
         let mut table = Table::new(&[&columns[..], &[("HELD-FOR", Align::Right), ("WAITING", Align::Right)]].concat());
         table.row(["n".repeat(200), "exclusive".into(), "deploy@web-17/lockctl".into(), "1 s".into(), "0".into()]);
@@ -218,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn colour_surrounds_a_line_only_where_it_is_wanted() {
+    fn a_line_is_coloured_only_when_requested() {
         let mut table = Table::new(&[("A", Align::Left)]);
         table.styled_row(BAD, ["x".into()]);
         assert_eq!(

@@ -93,7 +93,7 @@ fn quoted_with_escapes(text: &str) -> String {
 }
 
 /// Truncates `text` to at most `columns` columns, ending with an ellipsis.
-pub(crate) fn cut(text: &str, columns: usize) -> String {
+pub(crate) fn truncate(text: &str, columns: usize) -> String {
     if width(text) <= columns {
         return text.to_owned();
     }
@@ -138,7 +138,7 @@ pub(crate) fn process(client: &str, host: &str, pid: u32) -> String {
 /// A suffix such as ", value 'migration'" for a holder's description, or nothing. A long value is truncated.
 pub(crate) fn with_value(value: Option<&LockValue>) -> String {
     const COLUMNS_MAX: usize = 200;
-    value.map(|value| format!(", value {}", quoted(&cut(value.as_str(), COLUMNS_MAX)))).unwrap_or_default()
+    value.map(|value| format!(", value {}", quoted(&truncate(value.as_str(), COLUMNS_MAX)))).unwrap_or_default()
 }
 
 /// "indexer-7 on db1", or only the client's name if it contains the host.
@@ -149,8 +149,9 @@ pub(crate) fn client_on_host(client: &str, host: &str) -> String {
 /// "2026-03-01T14:00:00Z" for a time in ms since 1970.
 pub(crate) fn utc(milliseconds: u64) -> String {
     /// The end of the year 9999. RFC 3339 has no later times.
-    const LAST_S: u64 = 253_402_300_799;
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs((milliseconds / 1000).min(LAST_S))).to_string()
+    const RFC3339_MAX_S: u64 = 253_402_300_799;
+    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs((milliseconds / 1000).min(RFC3339_MAX_S)))
+        .to_string()
 }
 
 /// A duration in a sentence, such as "2 min 30 s".
@@ -180,12 +181,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_time_that_a_client_can_send_is_shown() {
+    fn any_timestamp_that_a_client_can_send_is_formatted() {
         assert_eq!([utc(86_400_999), utc(u64::MAX)], ["1970-01-02T00:00:00Z", "9999-12-31T23:59:59Z"]);
     }
 
     #[test]
-    fn a_line_cannot_drive_a_terminal_or_become_two() {
+    fn a_line_cannot_control_the_terminal_or_split_in_two() {
         assert_eq!(one_line("a\nb \u{1b}[2Jc\r"), "a b  [2Jc");
         assert_eq!(one_line("a\u{9b}31m\u{202e}b"), "a 31m b");
         assert_eq!(one_line("two  blanks stay"), "two  blanks stay");
@@ -219,14 +220,14 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_cut_and_wrapped_by_its_width_at_the_terminal() {
-        assert_eq!((cut("倉庫注文", 8).as_str(), cut("倉庫注文", 6).as_str()), ("倉庫注文", "倉庫…"));
+    fn text_is_truncated_and_wrapped_by_display_width() {
+        assert_eq!((truncate("倉庫注文", 8).as_str(), truncate("倉庫注文", 6).as_str()), ("倉庫注文", "倉庫…"));
         assert_eq!(wrap("one two three\nfour", 9), "one two\n  three\nfour\n");
         assert_eq!(wrap("a-very-long-word b", 5), "a-very-long-word\n  b\n");
     }
 
     #[test]
-    fn an_age_has_two_places() {
+    fn an_age_is_shown_with_at_most_two_units() {
         let ages = [0, 999, 1000, 12_450, 61_000, 3_599_999, 7_260_000, 90_000_000].map(age);
         assert_eq!(ages, ["0 ms", "999 ms", "1.0 s", "12.4 s", "1m 1s", "59m 59s", "2h 1m", "1d 1h"]);
     }

@@ -124,7 +124,7 @@ impl Process {
     }
 
     /// Whether we can signal it. False if it belongs to another user.
-    pub(crate) fn takes_signals(&self) -> bool {
+    pub(crate) fn can_be_signalled(&self) -> bool {
         test_kill_process(self.id) != Err(Errno::PERM)
     }
 

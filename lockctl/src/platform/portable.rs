@@ -23,7 +23,7 @@ const SOCKETS: &str = "/tmp";
 /// The directory that lists this process's open files.
 pub(crate) const OPEN_FILES: &str = "/dev/fd";
 /// Polling interval while waiting for a process to exit.
-const END_POLL: Duration = Duration::from_millis(100);
+const EXIT_POLL: Duration = Duration::from_millis(100);
 
 /// The path of the running binary. If its file has been replaced, this refers to the new one.
 pub(crate) fn this_program() -> PathBuf {
@@ -194,7 +194,7 @@ impl WatchedProcess {
     /// Waits until the process has exited and its parent has reaped it.
     pub(crate) fn wait(&self) {
         while exists(self.0) {
-            thread::sleep(END_POLL);
+            thread::sleep(EXIT_POLL);
         }
     }
 }
@@ -241,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_runs_unless_all_of_its_processes_wait_to_be_reaped() {
+    fn a_group_is_running_unless_all_its_processes_are_zombies() {
         let group = |number| Pid::from_raw(number).expect("not 0");
         let processes = "    1 Ss 1 init\n   42 Z 42 sh\n   42 S+ 43 sh\n  420 Z+ 420 sh\n";
         assert_eq!([42, 420, 4].map(|number| in_group(processes, group(number)).len()), [1, 0, 0]);

@@ -27,7 +27,7 @@ use crate::process::on_main_thread;
 const REQUESTS_MAX: usize = 16;
 /// A repeated SIGTERM or SIGINT from the same sender is dropped within this time, because `timeout` signals its child
 /// and then its group.
-const REPETITION: Duration = Duration::from_millis(100);
+const DUPLICATE_SIGNAL_WINDOW: Duration = Duration::from_millis(100);
 
 /// What a signal asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -138,11 +138,11 @@ fn forward_requests(source: &SignalSource, requests: &mpsc::Sender<Request>) {
         // `None` stands for a signal that has no effect.
         let Some((signal, sender)) = received else { continue };
 
-        // A process can send one request as two signals (see `REPETITION`), but each Ctrl-C is a separate request.
+        // A process can send one request as two signals (see `DUPLICATE_SIGNAL_WINDOW`), but each Ctrl-C is a separate request.
         if matches!(signal, Signal::TERM | Signal::INT) && sender != Sender::Kernel {
             if let Some((last_signal, last_sender, received_at)) = last
                 && (last_signal, last_sender) == (signal, sender)
-                && received_at.elapsed() < REPETITION
+                && received_at.elapsed() < DUPLICATE_SIGNAL_WINDOW
             {
                 continue;
             }
@@ -234,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signals_that_end_a_process_by_default_ask_for_an_end() {
+    fn signals_that_terminate_a_process_by_default_request_termination() {
         for signal in [Signal::HUP, Signal::USR1, Signal::ALARM, Signal::TERM] {
             assert_eq!(request(signal, Sender::Unknown), Some(Request::End(signal)));
         }

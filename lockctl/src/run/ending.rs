@@ -13,12 +13,12 @@ pub(super) const SILENT_WAIT: Duration = Duration::from_millis(2500);
 
 /// The state shared by these waits.
 #[derive(Debug, Default)]
-pub(super) struct Ending {
+pub(super) struct PostExitWaits {
     is_reported: bool,
     is_interrupted: bool,
 }
 
-impl Ending {
+impl PostExitWaits {
     /// Waits for a step that finishes by itself when the locks are lost. Fails if a signal has interrupted this wait or
     /// an earlier one. A SIGTERM that the command received counts too.
     pub(super) async fn wait<T>(&mut self, step: impl Future<Output = T>, signals: &mut Signals) -> Result<T, Failure> {

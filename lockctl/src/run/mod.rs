@@ -33,12 +33,12 @@ use crate::options::several_names;
 use crate::output::failure::{Failure, exit};
 use crate::output::messages;
 use crate::output::text::utc;
-use crate::output::{say, say_failure, say_with_hint};
+use crate::output::{report_with_hint, say, say_failure};
 use crate::platform;
 use crate::process::descriptors;
 use crate::process::signals::{self, Signals, with_signals};
 use crate::run::core::schedule::Schedule;
-use crate::run::ending::{Ending, SILENT_WAIT};
+use crate::run::ending::{PostExitWaits, SILENT_WAIT};
 use crate::run::reports::{Reports, SentSignal};
 use crate::run::supervisor::{Outcome, supervise};
 
@@ -109,7 +109,7 @@ fn record_failed_start(once: &RunRequest, request: &LockRequest<'_>, status: u8,
     };
     let recorded = descriptors::check().and_then(|()| with_signals(record));
     if let Err(failure) = recorded {
-        say_with_hint("this failure may not have been recorded in the cluster: ", &failure);
+        report_with_hint("this failure may not have been recorded in the cluster: ", &failure);
     }
 }
 
@@ -134,7 +134,7 @@ async fn run_locked(
                 if let Some(previous) = &start.previous {
                     say(&once::schedule_changed(previous, once.period));
                 }
-                start.into_use()
+                start.into_held_locks()
             }
             Err(skip) => return Ok(report_skip(options, once.period, &skip, asked.elapsed(), common)),
         },
@@ -148,12 +148,12 @@ async fn run_locked(
     let names = &held.names();
     let request = &LockRequest { names, ..*request };
     let mut environment = environment(names, &tokens);
-    environment.extend(further_variables(request, &held, period, common));
+    environment.extend(extra_variables(request, &held, period, common));
 
     // After the command, several steps wait for the cluster. They share `ending`, so that an outage is only reported
     // once, and one signal also cuts the later waits short. `reports.sent` collects the signals that `lockctl` uses to
     // terminate the command's processes.
-    let mut ending = Ending::default();
+    let mut ending = PostExitWaits::default();
     let mut reports = Reports::new(common);
     let mut ended = match schedule(options, request, &held) {
         Ok(schedule) => supervise(options, environment, schedule, &held, signals, &mut ending, &mut reports).await,
@@ -180,7 +180,7 @@ async fn run_locked(
     if ended == Ok(Outcome::Exited(exit::OK)) {
         let transferred = transfer(options, &mut held, signals, &mut ending).await;
         if let Err(failure) = transferred {
-            say_with_hint("the command succeeded, but ", &failure);
+            report_with_hint("the command succeeded, but ", &failure);
             outcome = failure.outcome();
             ended = Ok(outcome_after(&failure));
         }
@@ -190,7 +190,7 @@ async fn run_locked(
     // After a loss, the release only waits for the cluster until the lease expires, and not for the outage grace
     // period.
     if ended == Ok(Outcome::Lost) {
-        held.forgo_grace();
+        held.disable_grace_period();
     }
     let client = held.client.clone();
     let released = ending.wait(held.release(), signals).await;
@@ -220,11 +220,11 @@ async fn record_outcome(
     outcome: RunOutcome,
     held: &HeldLocks,
     signals: &mut Signals,
-    ending: &mut Ending,
+    ending: &mut PostExitWaits,
 ) -> Result<(), Failure> {
     match ending.wait(period_request::end(held, outcome), signals).await {
         Ok(Ok(())) => Ok(()),
-        Ok(Err(failure)) | Err(failure) => period_request::unreported(once, outcome, failure),
+        Ok(Err(failure)) | Err(failure) => period_request::handle_report_failure(once, outcome, failure),
     }
 }
 
@@ -239,10 +239,10 @@ async fn transfer(
     options: &Run,
     held: &mut HeldLocks,
     signals: &mut Signals,
-    ending: &mut Ending,
+    ending: &mut PostExitWaits,
 ) -> Result<(), Failure> {
     if options.tickets.transfer.is_some() {
-        ending.wait(held.outlast_outage(), signals).await?;
+        ending.wait(held.wait_out_outage(), signals).await?;
     }
     let client = held.client.clone();
     let mut transfer = pin!(tickets::transfer(&options.tickets, &options.names, held));
@@ -287,7 +287,7 @@ fn report_skip(options: &Run, period: Period, skip: &Skip, waited: Duration, com
         report(&Report { once, ..Report::without_locks(names, exit, waited) });
     } else if !(options.quiet && skip.has_run_of(period)) {
         for name in names {
-            say(&once::skipped(name, period, skip));
+            say(&once::skip_message(name, period, skip));
         }
     }
     exit
@@ -405,7 +405,7 @@ fn environment(names: &[LockName], tokens: &[u64]) -> Vec<(&'static str, String)
 }
 
 /// The environment variables for a permit, a scheduled job, a ticket, and for `lockctl` invocations inside the command.
-fn further_variables(
+fn extra_variables(
     request: &LockRequest<'_>,
     held: &HeldLocks,
     period: Option<Period>,

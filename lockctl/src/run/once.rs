@@ -10,7 +10,7 @@ use crate::output::failure::{Failure, exit};
 use crate::output::text::{lock_name, process, readable_ms, shell_argument, utc};
 use crate::run::calendar::Calendar;
 
-const ONE_SCHEDULE: &str = "check that all hosts use the same schedule, and that no other job uses this name";
+const SAME_SCHEDULE_REMEDY: &str = "check that all hosts use the same schedule, and that no other job uses this name";
 
 /// The run that an invocation at `now` asks for, or `None` if it is not a scheduled job.
 pub(super) fn request(options: &Run, now: SystemTime) -> Result<Option<RunRequest>, Failure> {
@@ -37,20 +37,20 @@ pub(super) fn request(options: &Run, now: SystemTime) -> Result<Option<RunReques
 }
 
 /// Says who ran the job and when, or what is preventing this period's run.
-pub(super) fn skipped(name: &LockName, period: Period, skip: &Skip) -> String {
+pub(super) fn skip_message(name: &LockName, period: Period, skip: &Skip) -> String {
     let reason = match skip {
-        Skip::Done { mark, is_active: true } => format!("{} and is still running it", started(mark)),
-        Skip::Done { mark, is_active: false } => started(mark),
-        Skip::Active { holder: Some(holder), .. } => format!("a run is still active: {}", holds(holder)),
-        Skip::Active { run, holder: None } => format!("a run is still active: {}", started(run)),
-        Skip::Held { holder: Some(holder), .. } => holds(holder),
+        Skip::Done { mark, is_active: true } => format!("{} and is still running it", describe_run(mark)),
+        Skip::Done { mark, is_active: false } => describe_run(mark),
+        Skip::Active { holder: Some(holder), .. } => format!("a run is still active: {}", describe_holder(holder)),
+        Skip::Active { run, holder: None } => format!("a run is still active: {}", describe_run(run)),
+        Skip::Held { holder: Some(holder), .. } => describe_holder(holder),
         Skip::Held { holder: None, .. } => "another client holds its lock".to_owned(),
         Skip::Nested(reason) => reason.clone(),
     };
     let consequence = match skip {
         _ if skip.has_run_of(period) => format!("; the period ends at {}", utc(period.until_ms())),
         Skip::Done { mark, .. } if skip.exit(period) == exit::OTHER_SCHEDULE => format!(
-            ". That run is for {}, not for this period ({}); {ONE_SCHEDULE}. If you changed the schedule on purpose, \
+            ". That run is for {}, not for this period ({}); {SAME_SCHEDULE_REMEDY}. If you changed the schedule on purpose, \
              run: lockctl delete-mark {}",
             span(mark.period),
             span(period),
@@ -75,21 +75,21 @@ pub(super) fn skipped(name: &LockName, period: Period, skip: &Skip) -> String {
 pub(super) fn schedule_changed(previous: &Mark, period: Period) -> String {
     format!(
         "the schedule of {} has changed: {} for the period {}, but this run is for {}; if that is unexpected, \
-         {ONE_SCHEDULE}",
+         {SAME_SCHEDULE_REMEDY}",
         lock_name(previous.name.as_str()),
-        started(previous),
+        describe_run(previous),
         span(previous.period),
         span(period)
     )
 }
 
-fn started(run: &Mark) -> String {
+fn describe_run(run: &Mark) -> String {
     let is_hidden = run.client.is_empty() && run.host.is_empty();
     let who = if is_hidden { "another client".to_owned() } else { process(&run.client, &run.host, run.pid) };
     format!("{who} started it at {}", utc(run.started_ms))
 }
 
-fn holds(holder: &Holder) -> String {
+fn describe_holder(holder: &Holder) -> String {
     format!(
         "{} has held its lock for {}",
         process(&holder.client, &holder.host, holder.pid),
@@ -110,12 +110,12 @@ mod tests {
     fn a_skipped_run_says_who_ran_the_job_and_when() {
         let Mark { name, period, .. } = mark("report");
         assert_eq!(
-            skipped(&name, period, &Skip::Done { mark: mark("report"), is_active: false }),
+            skip_message(&name, period, &Skip::Done { mark: mark("report"), is_active: false }),
             "skipped report: cron (host db1, pid 42) started it at 1970-01-01T01:00:02Z; \
              the period ends at 1970-01-01T02:00:00Z"
         );
         assert_eq!(
-            skipped(&name, period, &Skip::Active { run: mark("report"), holder: Some(holder(3)) }),
+            skip_message(&name, period, &Skip::Active { run: mark("report"), holder: Some(holder(3)) }),
             "skipped report: a run is still active: indexer-7 (host db1, pid 42) has held its lock for 1 min 1 s; \
              the period ends at 1970-01-01T02:00:00Z"
         );

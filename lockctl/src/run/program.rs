@@ -15,7 +15,7 @@ use crate::output::failure::{Failure, exit};
 
 /// The kernel reads this much of a script's first line.
 const FIRST_LINE_MAX_BYTES: u64 = 256;
-const WINDOWS_LINE_ENDS: &str = "the script has Windows line endings (CR LF); convert them to LF";
+const WINDOWS_LINE_ENDINGS: &str = "the script has Windows line endings (CR LF); convert them to LF";
 /// Words that only a shell can execute.
 const SHELL_WORDS: [&str; 12] =
     ["cd", "eval", "exec", "exit", "export", "for", "if", "set", "source", "ulimit", "umask", "while"];
@@ -32,7 +32,7 @@ fn check_in(command: &OsStr, path: Option<&OsStr>) -> Result<(), Failure> {
     // A command with a slash is a path, so PATH does not apply.
     if command.as_bytes().contains(&b'/') {
         return match state(Path::new(command)) {
-            FileState::Executable => check_line_end(command, Path::new(command)),
+            FileState::Executable => check_line_ending(command, Path::new(command)),
             FileState::NotExecutable => Err(not_executable(command)),
             FileState::Absent => Err(not_found(command, "there is no such file")),
         };
@@ -47,7 +47,7 @@ fn check_in(command: &OsStr, path: Option<&OsStr>) -> Result<(), Failure> {
     let mut has_unusable_file = false;
     for file in candidates(command, path) {
         match state(&file) {
-            FileState::Executable => return check_line_end(command, &file),
+            FileState::Executable => return check_line_ending(command, &file),
             FileState::NotExecutable => has_unusable_file = true,
             FileState::Absent => {}
         }
@@ -60,11 +60,11 @@ fn check_in(command: &OsStr, path: Option<&OsStr>) -> Result<(), Failure> {
 
 /// Rejects a script whose first line is `#!/usr/bin/env NAME` followed by CR LF. `env` would only report that it cannot
 /// find NAME.
-fn check_line_end(command: &OsStr, file: &Path) -> Result<(), Failure> {
+fn check_line_ending(command: &OsStr, file: &Path) -> Result<(), Failure> {
     let line = interpreter_line(file).unwrap_or_default();
     match line.split(' ').filter(|word| !word.is_empty()).collect::<Vec<_>>()[..] {
         [env, name] if env.ends_with("/env") && !name.starts_with('-') && name.ends_with('\r') => {
-            Err(Failure::new(exit::NOT_FOUND, format!("{}: {WINDOWS_LINE_ENDS}", command.display())))
+            Err(Failure::new(exit::NOT_FOUND, format!("{}: {WINDOWS_LINE_ENDINGS}", command.display())))
         }
         _ => Ok(()),
     }
@@ -138,7 +138,7 @@ pub(crate) fn exec_failed(command: &OsStr, error: &std::io::Error) -> Failure {
 fn missing_interpreter(file: &Path) -> Option<String> {
     let line = interpreter_line(file)?;
     if line.ends_with('\r') {
-        return Some(WINDOWS_LINE_ENDS.into());
+        return Some(WINDOWS_LINE_ENDINGS.into());
     }
     Some(format!(
         "the interpreter {} does not exist; install it, or fix the '#!' line",
@@ -181,14 +181,14 @@ mod tests {
     }
 
     #[test]
-    fn a_line_of_the_shell_or_an_option_in_place_of_the_command_names_its_remedy() {
+    fn a_shell_line_or_an_option_in_place_of_the_command_gets_a_remedy() {
         let line = |command: &str| check_in(command.as_ref(), Some("/none".as_ref())).expect_err("not found").line;
         assert!(["./job && echo", "cd", "FOO=1"].iter().all(|command| line(command).contains("sh -c")));
         assert!(line("-v").contains("directly before") && line("job").contains("not in PATH"));
     }
 
     #[test]
-    fn a_script_with_windows_line_ends_is_refused_if_env_cannot_find_its_interpreter() {
+    fn a_script_with_crlf_line_endings_is_rejected_if_env_cannot_find_its_interpreter() {
         let directory = tempfile::tempdir().expect("a directory");
         let script = directory.path().join("script");
         for (text, is_refused) in [

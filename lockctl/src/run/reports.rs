@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use lock_client::{Loss, Tls};
 use serde::Serialize;
 
-use crate::cluster::expiry::own_expiry;
+use crate::cluster::expiry::client_expired_message;
 use crate::cluster::held_locks::HeldLocks;
 use crate::options::arguments::Common;
 use crate::output::say;
@@ -24,7 +24,7 @@ pub(super) const NO_PAUSE: &str =
     "one of the command's processes cannot be paused, for example because it runs as another user or /proc hides it";
 pub(super) const NO_TERMINAL: &str = "the command is stopped because it needs the terminal; bring lockctl to the \
      foreground ('fg'), or redirect the command's input and output";
-pub(super) const TERMINAL_OF_SUDO: &str = "the command is stopped because it needs the terminal, which sudo does not \
+pub(super) const TERMINAL_KEPT_BY_SUDO: &str = "the command is stopped because it needs the terminal, which sudo does not \
      hand over in a pipeline or in the background; press Ctrl-C, then run sudo in the foreground with any pipe \
      inside it: sudo sh -c 'lockctl run ... | tee log'";
 const OUTAGE_REMEDY: &str = "; to survive a longer outage, raise --outage-grace or --lease";
@@ -60,14 +60,14 @@ impl Reports {
         Reports { is_json: common.json, tls: common.tls.clone(), ..Reports::default() }
     }
 
-    pub(super) fn once(&mut self, line: &'static str) {
+    pub(super) fn report_once(&mut self, line: &'static str) {
         if self.said.insert(line) {
             say(line);
         }
     }
 
     pub(super) fn paused(&self) {
-        match self.tls.as_ref().and_then(own_expiry) {
+        match self.tls.as_ref().and_then(client_expired_message) {
             Some(expiry) => say(&format!("{PAUSED}; {expiry}")),
             None => say(PAUSED),
         }
@@ -134,7 +134,7 @@ impl Reports {
             return;
         }
         // The signal does not reach another user's process.
-        let reached: Vec<_> = processes.iter().copied().filter(|it| it.process.takes_signals()).collect();
+        let reached: Vec<_> = processes.iter().copied().filter(|it| it.process.can_be_signalled()).collect();
         for it in &reached {
             self.sent.push(SentSignal { pid: it.process.id.as_raw_pid(), name: it.process.name.clone(), signal });
         }
@@ -142,7 +142,7 @@ impl Reports {
         if reached.is_empty() {
             // This warning is about losing the lock, which is not why leftovers are terminated.
             if cause != Cause::Leftovers {
-                self.once(OTHER_USER);
+                self.report_once(OTHER_USER);
             }
             return;
         }
@@ -162,13 +162,13 @@ impl Reports {
     /// `cause` is why `lockctl` terminated the command, or `None` if it exited by itself. `pauses` says whether an
     /// outage pauses the command, and `missed_renewal` whether a missed renewal paused or terminated it.
     pub(super) fn loss(&self, cause: Option<Cause>, held: &HeldLocks, pauses: bool, missed_renewal: bool) {
-        let reason = self.reason_of_loss(cause, held);
+        let reason = self.loss_reason(cause, held);
         if !is_outage(cause, held.loss(), pauses, missed_renewal) {
             return say(reason);
         }
 
         // An expired certificate looks like an outage, but a longer grace period would not help.
-        if let Some(expiry) = self.tls.as_ref().and_then(own_expiry) {
+        if let Some(expiry) = self.tls.as_ref().and_then(client_expired_message) {
             return say(&format!("{reason}; {expiry}"));
         }
         match held.last_refusal() {
@@ -178,7 +178,7 @@ impl Reports {
     }
 
     /// The first part of the message from [`Reports::loss`].
-    fn reason_of_loss(&self, cause: Option<Cause>, held: &HeldLocks) -> &'static str {
+    fn loss_reason(&self, cause: Option<Cause>, held: &HeldLocks) -> &'static str {
         if cause == Some(Cause::MaxHold) && !held.is_lost() {
             return "the command ran longer than --max-hold";
         }

@@ -22,10 +22,10 @@ use crate::run::command::RunningCommand;
 use crate::run::core::countdown::{Cause, Countdown, Step};
 use crate::run::core::daemons::Daemons;
 use crate::run::core::forwarding::Forwarding;
-use crate::run::core::interruptions::{Interruptions, Origin, asks_to_end, is_ctrl_c};
+use crate::run::core::interruptions::{Interruptions, Origin, always_requests_exit, is_ctrl_c};
 use crate::run::core::schedule::{KILL_MARGIN, Schedule};
 use crate::run::core::sigterms::{Recipients, Sigterms};
-use crate::run::ending::Ending;
+use crate::run::ending::PostExitWaits;
 use crate::run::reports::{self, Reports};
 use crate::run::terminal::{self, Terminal};
 use crate::run::terminal_listener::TerminalListener;
@@ -36,7 +36,7 @@ const SIGNAL_DELAY: Duration = Duration::from_millis(50);
 const TERMINAL_POLL: Duration = Duration::from_millis(100);
 /// For this long after a resume, a process that stops is resumed again. On a loaded host, a wrapper can find out late
 /// that its child was paused, and then stop itself.
-const RESUMING: Duration = Duration::from_secs(5);
+const RESUME_WINDOW: Duration = Duration::from_secs(5);
 /// Interval between checks for such processes.
 const RESUMING_POLL: Duration = Duration::from_millis(200);
 /// Minimum interval between process searches. The processes change most just after the first one starts or exits.
@@ -63,7 +63,7 @@ pub(super) async fn supervise(
     schedule: Schedule,
     held: &HeldLocks,
     signals: &mut Signals,
-    ending: &mut Ending,
+    ending: &mut PostExitWaits,
     reports: &mut Reports,
 ) -> Result<Outcome, Failure> {
     // Do this before the first child starts, or the kernel could discard its exit status.
@@ -98,7 +98,7 @@ pub(super) async fn supervise(
     if let Some(terminal) = terminal {
         terminal.take_back(command.group(), interruptions.signal_for_caller());
     }
-    signals.ends_by_ctrl_c = interruptions.has_died_by_ctrl_c();
+    signals.ends_by_ctrl_c = interruptions.was_killed_by_ctrl_c();
     command.release();
     watched?;
     debug_assert!(
@@ -243,9 +243,9 @@ impl Supervisor<'_> {
         self.started.elapsed()
     }
 
-    /// Whether a process that stops itself must be resumed again; see [`RESUMING`].
+    /// Whether a process that stops itself must be resumed again; see [`RESUME_WINDOW`].
     fn is_resuming(&self) -> bool {
-        !self.wants_terminal && self.resumed_at.is_some_and(|at| at.elapsed() < RESUMING)
+        !self.wants_terminal && self.resumed_at.is_some_and(|at| at.elapsed() < RESUME_WINDOW)
     }
 
     /// How long to wait for an event. Searches become less frequent as time passes since the last change.
@@ -402,7 +402,7 @@ impl Supervisor<'_> {
     /// Sends the signals for a countdown step, and reports it to the user.
     fn take(&mut self, step: Step) {
         if matches!(step, Step::Terminate(Cause::NoPause) | Step::Kill(Cause::NoPause)) {
-            self.reports.once(reports::NO_PAUSE);
+            self.reports.report_once(reports::NO_PAUSE);
         }
         if matches!(step, Step::Pause | Step::Terminate(Cause::Lease)) {
             self.unrenewed_at = Some(Instant::now());
@@ -487,7 +487,7 @@ impl Supervisor<'_> {
     fn on_terminal_signal(&mut self, signal: Signal) {
         if signal == Signal::TSTP {
             self.resume_soon(Resume::Group);
-            self.reports.once(reports::NOT_SUSPENDED);
+            self.reports.report_once(reports::NOT_SUSPENDED);
         } else if matches!(signal, Signal::TTIN | Signal::TTOU) {
             self.wants_terminal = true;
         } else if self.terminal.as_ref().is_some_and(|terminal| terminal.was_lent) {
@@ -504,7 +504,7 @@ impl Supervisor<'_> {
         if self.countdown.awaits_work() {
             self.interruptions.on_work_signalled(signal);
         }
-        if asks_to_end(signal) {
+        if always_requests_exit(signal) {
             self.countdown.on_stop_signal(now);
         }
         if is_ctrl_c(signal, origin) {
@@ -520,7 +520,7 @@ impl Supervisor<'_> {
         };
         self.daemons.after_signal(now, not_before, &all);
         if self.countdown.is_paused() {
-            self.reports.once(reports::SIGNAL_WAITS);
+            self.reports.report_once(reports::SIGNAL_WAITS);
         }
 
         if origin == Origin::LentTerminal {
@@ -561,7 +561,7 @@ impl Supervisor<'_> {
                     tokio::time::sleep(SIGNAL_DELAY).await;
                     terminal::resume_pipeline();
                 });
-                self.reports.once(reports::NOT_SUSPENDED);
+                self.reports.report_once(reports::NOT_SUSPENDED);
             }
         }
     }
@@ -580,14 +580,14 @@ impl Supervisor<'_> {
 
     /// Lends the terminal to the command that is waiting for it, or tells the user why that is impossible.
     fn offer_terminal(&mut self) {
-        let Some(terminal) = &mut self.terminal else { return self.reports.once(reports::WITHOUT_TERMINAL) };
+        let Some(terminal) = &mut self.terminal else { return self.reports.report_once(reports::WITHOUT_TERMINAL) };
         if terminal.lend(self.command.group()) {
             self.wants_terminal = false;
             self.resume_soon(Resume::Group);
         } else if terminal.is_kept_by_sudo() {
-            self.reports.once(reports::TERMINAL_OF_SUDO);
+            self.reports.report_once(reports::TERMINAL_KEPT_BY_SUDO);
         } else {
-            self.reports.once(reports::NO_TERMINAL);
+            self.reports.report_once(reports::NO_TERMINAL);
         }
     }
 }

@@ -39,7 +39,7 @@ pub(super) fn prepare(options: &TicketOptions, names: &[LockName]) -> Result<Opt
     let variable = ticket_env.as_ref().or(claim_env.as_ref());
 
     if let Some(path) = transfer {
-        refuse_ticket(path)?;
+        reject_literal_ticket(path)?;
     }
     let uses_ticket = transfer.is_some() || file.is_some() || variable.is_some();
     if uses_ticket && names.len() > 1 {
@@ -64,13 +64,13 @@ pub(super) fn prepare(options: &TicketOptions, names: &[LockName]) -> Result<Opt
 fn read(file: Option<&PathBuf>, variable: Option<&String>) -> Result<Option<(String, Ticket)>, Failure> {
     let (source, text) = match (file, variable) {
         (Some(path), _) => {
-            refuse_ticket(path)?;
+            reject_literal_ticket(path)?;
             secret::check_file(path)
                 .map_err(|problem| Failure::usage(format!("cannot use the ticket file: {problem}")))?;
             (format!("the file {}", path.display()), input::read_text(path, FILE_MAX_BYTES))
         }
         (None, Some(name)) => {
-            refuse_ticket(name)?;
+            reject_literal_ticket(name)?;
             let Some(value) = input::variable(name) else {
                 return Err(Failure::usage(format!(
                     "the variable {name} is empty or not exported; export it with the transfer ticket as its value"
@@ -163,7 +163,7 @@ fn new_file(path: &Path, names: &[LockName]) -> Result<NewFile, String> {
 }
 
 /// Fails if the user passed the ticket itself instead of the name of its file or variable.
-fn refuse_ticket(argument: impl AsRef<OsStr>) -> Result<(), Failure> {
+fn reject_literal_ticket(argument: impl AsRef<OsStr>) -> Result<(), Failure> {
     match argument.as_ref().to_string_lossy().parse::<Ticket>() {
         Ok(_) | Err(TicketError::Damaged) => Err(Failure::usage(
             "do not pass the ticket itself, because other users can see the command line; pass the path of its file, \

@@ -26,9 +26,9 @@ use crate::run::{launch, terminal_listener};
 
 /// Maximum number of attempts to kill the processes outside the group. One may not be enough, because they can start
 /// others in the meantime.
-const KILLS_MAX: usize = 500;
+const KILL_ATTEMPTS_MAX: usize = 500;
 /// Delay between attempts.
-const KILL_PAUSE: Duration = Duration::from_millis(10);
+const KILL_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// Maximum number of anchors, each of which is a process.
 const ANCHORS_MAX: usize = 256;
 /// Prefix of a line that lists the command's groups and sessions.
@@ -86,7 +86,7 @@ pub(crate) fn watch(options: &Watch) -> Result<u8, Failure> {
         return stay_in_group(group);
     }
 
-    descriptors::leave_caller().ok();
+    descriptors::detach_from_caller().ok();
     let mut processes =
         CommandProcesses { group, run_id: options.run_id.clone(), known_groups: Vec::new(), adoption: None };
     let mut anchors = Vec::new();
@@ -126,12 +126,12 @@ fn replace_anchors(anchors: &mut Vec<Child>, line: &str, run_id: &str) {
 fn kill_all(processes: &mut CommandProcesses) {
     // Only signal the group once, because the kernel can reuse its id after `lockctl` has exited.
     processes.kill(|_| true);
-    for _ in 0..KILLS_MAX {
+    for _ in 0..KILL_ATTEMPTS_MAX {
         let found = processes.kill_outside_group(|_| true);
         if found.is_complete && found.descendants.is_empty() {
             break;
         }
-        sleep(KILL_PAUSE);
+        sleep(KILL_RETRY_DELAY);
     }
 }
 

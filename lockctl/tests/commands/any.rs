@@ -70,7 +70,7 @@ fn a_run_that_waits_for_all_keeps_only_one_lock_even_if_all_become_free_together
 }
 
 #[test]
-fn an_inner_run_with_a_way_out_is_no_deadlock_and_one_without_fails_at_once() {
+fn a_nested_run_waits_if_it_has_an_alternative_and_otherwise_fails_at_once_as_a_deadlock() {
     let (server, client) = Server::serving();
     let (exit, _, stderr) = output(&server.endpoint, &words("run --all a b -- lockctl run --any a --any b -- true"));
     assert!(exit == 75 && stderr.contains("can never get"), "{stderr}");

@@ -7,7 +7,7 @@ use std::time::Duration;
 use lock_client::blocking::block_on;
 use lock_client::{LockClient, Mode};
 use serde_json::Value;
-use test_cluster::secrets::{assert_refused_without, mistyped_paths, secrets};
+use test_cluster::secrets::{assert_rejected_without_leak, mistyped_paths, secrets};
 
 use crate::fake::Cluster;
 use crate::member;
@@ -16,7 +16,7 @@ use crate::program::{
 };
 
 #[test]
-fn an_error_in_the_command_line_is_one_line_and_exit_2() {
+fn a_command_line_error_prints_one_line_and_exits_with_2() {
     let long = "x".repeat(256);
     let cases: &[(&[&str], &str)] = &[
         (&["inspect", &long], "255 bytes"),
@@ -53,7 +53,7 @@ fn an_error_in_the_command_line_is_one_line_and_exit_2() {
 }
 
 #[test]
-fn an_oversized_value_is_rejected_before_the_cluster_is_asked_and_not_repeated() {
+fn an_oversized_value_is_rejected_before_connecting_and_is_not_echoed() {
     let lines = [
         "locks",
         "semaphores",
@@ -86,7 +86,7 @@ fn an_error_repeats_a_mistyped_path_but_no_secret() {
     let file = dir.path().join("lockctl.toml");
     for secret in secrets() {
         let check = |setting: &str, command: &mut Command| {
-            assert_refused_without(&secret, setting, &command.output().expect("it runs"));
+            assert_rejected_without_leak(&secret, setting, &command.output().expect("it runs"));
         };
         for name in ["LOCK_TLS_CERT", "LOCK_TLS_KEY", "LOCK_ENDPOINTS", "LOCK_CONFIG"] {
             check(name, with_files(&["status"]).env(name, &secret));
@@ -161,7 +161,7 @@ fn rust_log_selects_what_lockctl_logs_except_for_the_command_of_run() {
 }
 
 #[test]
-fn without_a_cluster_each_endpoint_is_named_with_its_answer_and_exit_69() {
+fn without_a_cluster_lockctl_lists_each_endpoints_response_and_exits_with_69() {
     for arguments in
         [&["locks"][..], &["inspect", "a"], &["status"], &["members"], &["bench"], &["run", "a", "--", "true"]]
     {
@@ -179,7 +179,7 @@ fn without_a_cluster_each_endpoint_is_named_with_its_answer_and_exit_69() {
 }
 
 #[test]
-fn a_lock_is_taken_from_its_holder_with_its_token_and_not_with_another() {
+fn force_release_works_only_with_the_holders_token() {
     let cluster = Cluster::start(1);
     // The holder learns of the loss from its next keep-alive, which comes sooner with a short lease.
     let builder = LockClient::builder(cluster.addresses()).lease(Duration::from_secs(5));
@@ -254,7 +254,7 @@ fn status_shows_the_newest_view_and_the_members_that_do_not_answer() {
 }
 
 #[test]
-fn a_member_without_a_majority_does_not_serve_and_exit_69() {
+fn a_member_without_a_majority_is_reported_as_unavailable_with_exit_status_69() {
     let members = member::start(1);
     let (exit, stdout, _) = output(&members.addresses[0], &["status"]);
     assert_eq!(exit, 69, "{stdout}");
@@ -266,7 +266,7 @@ fn a_member_without_a_majority_does_not_serve_and_exit_69() {
 }
 
 #[test]
-fn members_behind_published_ports_are_asked_where_they_answer() {
+fn members_behind_published_ports_are_queried_at_the_address_that_responded() {
     let members = member::start_behind_published_ports(2);
     let published = members.addresses[..2].join(",");
     let (exit, stdout, _) = output(&published, &["status"]);
@@ -304,7 +304,7 @@ fn status_waits_for_members_behind_slow_links() {
 }
 
 #[test]
-fn a_watch_ends_with_success_when_its_reader_leaves() {
+fn a_watch_exits_successfully_when_its_reader_closes_the_pipe() {
     let members = member::start(2);
     let mut watch = lockctl(&members.addresses[0], &["status", "--watch", "--interval", "100ms", "--json"]);
     let mut watch = watch.stdout(Stdio::piped()).spawn().expect("it starts");
@@ -329,7 +329,7 @@ fn the_list_of_locks_can_be_watched() {
 }
 
 #[test]
-fn a_watch_without_a_cluster_ends_when_its_reader_leaves() {
+fn a_watch_without_a_cluster_exits_when_its_reader_closes_the_pipe() {
     let mut watch = lockctl(NO_SERVER, &["locks", "--watch", "--connect-timeout", "100ms"]);
     let mut watch = watch.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("it starts");
     drop(watch.stdout.take());
@@ -357,7 +357,7 @@ fn a_full_disk_is_a_failure_and_a_closed_pipe_is_not() {
 }
 
 #[test]
-fn a_closed_pipe_does_not_hide_whether_the_cluster_serves() {
+fn a_closed_pipe_does_not_hide_whether_the_cluster_is_available() {
     for (running, expected) in [(1, 69), (2, 0)] {
         let members = member::start(running);
         for arguments in [&["status"][..], &["status", "--json"]] {

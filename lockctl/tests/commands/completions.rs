@@ -43,7 +43,7 @@ fn commands_and_options_are_offered_and_nothing_internal() {
 }
 
 #[test]
-fn names_of_locks_are_offered_where_a_command_takes_one() {
+fn lock_names_are_offered_where_a_command_takes_one() {
     let cluster = Cluster::start(1);
     let held: Vec<_> = ["db:1", "db:2", "a b"].map(|name| held_elsewhere(&cluster, name)).into();
     for command in ["run", "acquire", "release", "inspect", "force-release", "locks"] {
@@ -58,7 +58,7 @@ fn names_of_locks_are_offered_where_a_command_takes_one() {
 }
 
 #[test]
-fn without_a_server_no_name_is_offered_soon_and_silently() {
+fn without_a_server_completion_returns_no_names_quickly_and_silently() {
     // This listener accepts connections but never responds.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
     let silent = silent.local_addr().expect("it has one").to_string();
@@ -70,7 +70,7 @@ fn without_a_server_no_name_is_offered_soon_and_silently() {
 }
 
 #[test]
-fn bash_offers_commands_behind_the_dashes() {
+fn bash_offers_commands_after_the_double_dash() {
     let offered = in_bash(NO_SERVER, &["run", "a", "--", "ech"]);
     assert!(offered.contains(&"echo".to_owned()), "{offered:?}");
     assert_eq!(in_bash(NO_SERVER, &["run", "--tr"]), ["--try", "--transfer"]);

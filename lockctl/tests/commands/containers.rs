@@ -76,7 +76,7 @@ touch end; wait"#
 }
 
 #[test]
-fn a_release_calls_the_address_of_the_previous_version() {
+fn release_connects_to_the_socket_address_of_the_previous_version() {
     // Version 0.2.0 listens here when it holds the lock "upgraded" for a process on the host.
     const HOST_NAMESPACE: &str = "pid:[4026531836]";
     let mut hash = 0x1fb2_46a8_6cdb_d9c7;

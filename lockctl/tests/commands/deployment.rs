@@ -59,7 +59,7 @@ impl Deployment {
         self.0.spawn_with(id, &[&flags[..], &["--log-mib=4".into()]].concat());
     }
 
-    fn lose(&mut self, id: usize) {
+    fn kill_and_wipe(&mut self, id: usize) {
         self.0.kill(id);
         fs::remove_dir_all(self.0.data_dir(id)).expect("removed");
     }
@@ -94,7 +94,7 @@ impl Deployment {
 }
 
 #[test]
-fn only_the_first_init_creates_a_cluster_and_none_after_the_loss_of_all_data() {
+fn only_the_first_init_creates_a_cluster_even_after_all_data_is_lost() {
     let mut deployment = Deployment::new();
     for id in 1..=3 {
         deployment.start(id);
@@ -107,7 +107,7 @@ fn only_the_first_init_creates_a_cluster_and_none_after_the_loss_of_all_data() {
     assert!(!deployment.lockctl("status --json").1.contains("may_bootstrap"));
     deployment.expect("--config member-2/lockctl.toml snapshot save saved", 0, "saved");
 
-    deployment.lose(2);
+    deployment.kill_and_wipe(2);
     deployment.expect("members wait 1", 0, "serving");
     deployment.expect("members wait --timeout 1s", 69, "member 2");
     deployment.expect("members wait 4", 2, "no member 4");
@@ -115,7 +115,7 @@ fn only_the_first_init_creates_a_cluster_and_none_after_the_loss_of_all_data() {
     deployment.expect("members wait --timeout 1m", 0, "3 of 3 members in sync");
 
     for id in 1..=3 {
-        deployment.lose(id);
+        deployment.kill_and_wipe(id);
     }
     for id in 1..=3 {
         deployment.start(id);
@@ -125,7 +125,7 @@ fn only_the_first_init_creates_a_cluster_and_none_after_the_loss_of_all_data() {
 }
 
 #[test]
-fn members_with_their_own_configuration_wait_for_init_at_the_first_start_and_after_the_loss_of_all_data() {
+fn hand_configured_members_wait_for_init_at_first_start_and_after_losing_all_data() {
     let mut deployment = Deployment(Launcher::stopped(3));
     deployment.0.auto_init = false;
     let endpoints = deployment.0.endpoints.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
@@ -155,7 +155,7 @@ fn members_with_their_own_configuration_wait_for_init_at_the_first_start_and_aft
     expect("run a -- true", 0, "");
 
     for id in 1..=3 {
-        deployment.lose(id);
+        deployment.kill_and_wipe(id);
     }
     for id in 1..=3 {
         deployment.0.spawn(id);
@@ -205,7 +205,7 @@ fn the_consent_from_a_failed_init_expires() {
 }
 
 #[test]
-fn each_step_of_moving_a_prefix_shows_what_would_give_a_second_holder_or_run() {
+fn each_step_of_moving_a_prefix_reports_what_could_cause_a_second_holder_or_run() {
     let mut old = Deployment::new();
     let new = Server::start_members(1);
     new.text(&["run", "c/early", "--", "true"]);
@@ -295,7 +295,7 @@ fn one_server_grows_to_three_while_a_client_with_one_variable_keeps_its_lock() {
 }
 
 #[test]
-fn the_history_and_the_log_name_the_certificate_of_a_client() {
+fn the_history_and_the_log_show_a_clients_certificate() {
     let mut deployment = Deployment(Launcher::stopped(1));
     deployment.setup(1, &["--client", "nightly"]);
     let rules = "[[rule]]\nclient = 'nightly'\nmay = ['acquire']\nprefix = 'a/'\n\

@@ -16,14 +16,14 @@ const SERVER: &str = r#"trap 'echo reloaded' HUP; trap 'echo stopping' TERM
 sh -c 'echo $$ > worker; until [ -e end ]; do sleep 0.02; done; echo finished' &
 while kill -0 $! 2> /dev/null; do wait $!; done; exit 0"#;
 
-struct Served {
+struct RunningServer {
     lockctl: Process,
     lines: Lines,
     worker: i32,
     dir: TempDir,
 }
 
-fn serve(cluster: &Cluster, options: &[&str], script: &str) -> Served {
+fn serve(cluster: &Cluster, options: &[&str], script: &str) -> RunningServer {
     let dir = tempfile::tempdir().expect("a directory");
     let mut command = Command::new("env");
     // The test runner may be ignoring signals.
@@ -32,11 +32,11 @@ fn serve(cluster: &Cluster, options: &[&str], script: &str) -> Served {
     command.args(options).args(["l", "--", "sh", "-c", script]).current_dir(&dir).stdout(Stdio::piped());
     let mut lockctl = Process(command.spawn().expect("it starts"));
     let lines = Lines::of(lockctl.0.stdout.take());
-    Served { lockctl, lines, worker: pid_in(&dir.path().join("worker")), dir }
+    RunningServer { lockctl, lines, worker: pid_in(&dir.path().join("worker")), dir }
 }
 
 #[test]
-fn p5_a_worker_finishes_its_task_after_a_reload_and_a_stop_of_its_server() {
+fn p5_a_worker_finishes_its_task_after_its_server_is_reloaded_and_stopped() {
     let nested = ["outer", "--", env!("CARGO_BIN_EXE_lockctl"), "run"];
     for options in [&[][..], &["--single-child"], &nested] {
         let cluster = Cluster::start(1);
@@ -89,7 +89,7 @@ fn p5_a_hangup_reaches_the_group_whether_the_kernel_or_a_shell_sends_it() {
 }
 
 #[test]
-fn p5_a_worker_gets_sigterm_when_its_server_has_died_by_it() {
+fn p5_a_worker_gets_sigterm_after_sigterm_has_killed_its_server() {
     let cluster = Cluster::start(1);
     let mut served = serve(&cluster, &["--linger", "1h"], "sleep 600 & echo $! > worker; wait");
     signal(&served.lockctl.0, Signal::TERM);
@@ -97,7 +97,7 @@ fn p5_a_worker_gets_sigterm_when_its_server_has_died_by_it() {
 }
 
 #[test]
-fn p5_a_subshell_starts_no_further_step_when_its_script_has_died_by_sigterm() {
+fn p5_a_subshell_starts_no_further_step_after_sigterm_has_killed_its_script() {
     let cluster = Cluster::start(1);
     // The order of the signals only matters in some runs. With `-m`, the subshell has its own process group.
     for flags in ["-c", "-mc"].repeat(40) {
@@ -109,7 +109,7 @@ fn p5_a_subshell_starts_no_further_step_when_its_script_has_died_by_sigterm() {
 }
 
 #[test]
-fn p1_the_end_of_the_hold_reaches_a_worker_that_a_forwarded_sigterm_has_spared() {
+fn p1_the_maximum_hold_time_terminates_a_worker_that_a_forwarded_sigterm_spared() {
     let cluster = Cluster::start(1);
     let mut served = serve(&cluster, &["--max-hold", "3s", "--lease", "10m", "--grace", "1m"], SERVER);
     signal(&served.lockctl.0, Signal::TERM);

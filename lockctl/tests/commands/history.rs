@@ -134,7 +134,7 @@ fn outages_at(server: &Server, time_ms: u64) -> Vec<Value> {
 }
 
 /// Checks how the outage between two actions is reported. The actions receive the indexes of the backups.
-fn is_reported(begin: fn(&mut Server, &[usize]), end: fn(&mut Server, &[usize])) {
+fn assert_outage_reported(begin: fn(&mut Server, &[usize]), end: fn(&mut Server, &[usize])) {
     let (mut server, _client, primary) = with_short_lease();
     let backups = [(primary + 1) % 3, (primary + 2) % 3];
     let before_ms = now_ms();
@@ -155,14 +155,14 @@ fn is_reported(begin: fn(&mut Server, &[usize]), end: fn(&mut Server, &[usize]))
 
 #[test]
 fn an_outage_without_a_majority_is_reported() {
-    is_reported(
+    assert_outage_reported(
         |server, backups| backups.iter().for_each(|member| server.kill(*member)),
         |server, backups| backups.iter().for_each(|member| server.restart(*member)),
     );
 }
 
 #[test]
-fn an_outage_that_a_patient_primary_outlasts_is_reported() {
+fn an_outage_shorter_than_the_primarys_election_timeout_is_reported() {
     let (server, _client, primary) = with_short_lease();
     // With the default lease, the ticks after the outage add seconds of service time.
     let _other = server.connect();
@@ -182,7 +182,7 @@ fn an_outage_that_a_patient_primary_outlasts_is_reported() {
 
 #[test]
 fn an_outage_with_all_members_paused_is_reported() {
-    is_reported(
+    assert_outage_reported(
         |server, _| signal(server, &[0, 1, 2], Signal::STOP),
         |server, _| signal(server, &[0, 1, 2], Signal::CONT),
     );
@@ -190,7 +190,7 @@ fn an_outage_with_all_members_paused_is_reported() {
 
 #[test]
 fn an_outage_with_all_members_killed_is_reported() {
-    is_reported(
+    assert_outage_reported(
         |server, _| (0..3).for_each(|member| server.kill(member)),
         |server, _| (0..3).for_each(|member| server.restart(member)),
     );

@@ -114,7 +114,7 @@ fn p7_a_job_whose_worker_is_terminated_fails_and_transfers_no_lock() {
 }
 
 #[test]
-fn p7_a_worker_that_finishes_soon_after_a_graceful_stop_keeps_the_success() {
+fn p7_a_run_succeeds_if_its_worker_finishes_soon_after_a_graceful_stop() {
     let (server, _client) = Server::serving();
     let backup = Backup::start(&server, "", &graceful());
     signal(&backup.lockctl.0, Signal::TERM);
@@ -124,7 +124,7 @@ fn p7_a_worker_that_finishes_soon_after_a_graceful_stop_keeps_the_success() {
 }
 
 #[test]
-fn p7_sigterm_during_the_wait_lets_the_worker_finish_but_leaves_no_success() {
+fn p7_sigterm_during_the_wait_lets_the_worker_finish_but_fails_the_run() {
     let (server, _client) = Server::serving();
     let backup = Backup::start(&server, "", &BACKUP.replace("cat >", "sleep 1; cat >"));
     backup.await_report();
@@ -133,7 +133,7 @@ fn p7_sigterm_during_the_wait_lets_the_worker_finish_but_leaves_no_success() {
 }
 
 #[test]
-fn p7_sigterm_to_all_processes_as_from_systemd_leaves_no_success() {
+fn p7_sigterm_to_all_processes_as_from_systemd_fails_the_run() {
     // The worker's exit only overtakes the signal in some runs.
     in_parallel(&[(); 7], |()| {
         let (server, _client) = Server::serving();
@@ -147,7 +147,7 @@ fn p7_sigterm_to_all_processes_as_from_systemd_leaves_no_success() {
 }
 
 #[test]
-fn p7_no_interruption_of_the_wait_leaves_a_success() {
+fn p7_any_interruption_of_the_wait_fails_the_run() {
     let cases = [("", Some(Signal::TERM), 70), ("", Some(Signal::USR1), 138), ("--max-hold 8s", None, 76)];
     in_parallel(&cases, |(options, with, status)| {
         let (server, _client) = Server::serving();
@@ -162,7 +162,7 @@ fn p7_no_interruption_of_the_wait_leaves_a_success() {
 }
 
 #[test]
-fn p1_a_forced_release_during_the_wait_ends_the_worker() {
+fn p1_a_forced_release_during_the_wait_terminates_the_worker() {
     let (server, _client) = Server::serving();
     let mut backup = Backup::start(&server, "", BACKUP);
     backup.await_report();

@@ -59,7 +59,7 @@ fn outer(server: &Server, name: &str, script: &str) -> (Process, Lines) {
 }
 
 #[test]
-fn a_daemon_of_a_run_gets_the_lock_after_that_run() {
+fn a_daemon_started_by_a_run_gets_the_lock_after_that_run() {
     let (server, client) = Server::serving();
     let (mut run, lines) = outer(&server, "a", r#"setsid "$0" run --wait 1m a -- echo ran & cat"#);
     until("the daemon waits", || block_on(client.inspect("a")).expect("an answer").waiters.len() == 1);

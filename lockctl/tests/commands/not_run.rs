@@ -21,7 +21,7 @@ fn leap_job(rest: &str) -> Vec<&str> {
 }
 
 #[test]
-fn each_full_quota_has_the_status_69() {
+fn each_exhausted_quota_gives_exit_status_69() {
     let with_value = format!("--try --value {} a", "v".repeat(1000));
     let cases = [
         ("sessions = 0", &["--try a"][..]),
@@ -107,7 +107,7 @@ fn a_missing_command_is_a_failed_run_that_leaves_the_period_to_other_hosts() {
 }
 
 #[test]
-fn a_holder_without_a_run_gives_the_status_0_only_if_the_cluster_knows_the_schedule() {
+fn a_holder_without_a_run_gives_exit_status_0_only_if_the_cluster_knows_the_schedule() {
     let (server, client) = Server::serving();
     assert_eq!(output(&server.endpoint, &leap_job("--retry-failed known -- false")).0, 1);
     let _held = ["known", "new"].map(|name| block_on(client.acquire(name, Mode::Exclusive)).expect("it is free"));
@@ -118,7 +118,7 @@ fn a_holder_without_a_run_gives_the_status_0_only_if_the_cluster_knows_the_sched
 }
 
 #[test]
-fn ending_the_sessions_of_an_identity_names_the_quota_that_keeps_its_waiters_away() {
+fn ending_an_identitys_sessions_reports_the_quota_that_keeps_its_waiters_out() {
     let rules = "[[rule]]\nclient = 'me'\nmay = ['acquire', 'list', 'force-release']\n";
     let cluster = start_with_rules("", Some(rules));
     let command = |line| configured(cluster.dir.path(), &words(line));

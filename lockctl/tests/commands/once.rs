@@ -40,7 +40,7 @@ impl Today {
 }
 
 #[test]
-fn one_of_many_hosts_runs_a_short_job_also_across_a_fail_over_and_a_restart() {
+fn only_one_of_many_hosts_runs_a_short_job_even_across_a_failover_and_a_restart() {
     let mut server = Server::start_members(3);
     let today = Today::new();
     until("all members are in sync", || output(&server.endpoint, &["status"]).1.contains("3 of 3 members in sync"));
@@ -219,7 +219,7 @@ pub(crate) fn latest(server: &Server, name: &str) -> lock_client::Job {
 }
 
 #[test]
-fn each_end_of_a_command_has_its_outcome() {
+fn each_way_a_command_can_end_is_recorded_with_the_right_outcome() {
     let (server, _client) = Server::serving();
     let today = Today::new();
     let failed = |status| RunOutcome::Failed { status: Some(status) };
@@ -256,7 +256,7 @@ fn a_success_marks_its_period_although_the_record_of_the_run_was_deleted() {
 }
 
 #[test]
-fn hosts_without_zone_files_that_start_together_run_a_schedule_once_and_say_nothing() {
+fn hosts_without_zone_files_that_start_together_run_a_schedule_once_and_print_nothing() {
     let (server, _client) = Server::serving();
     let zones = tempfile::tempdir().expect("a directory");
     // An empty directory would be ignored.

@@ -82,7 +82,7 @@ fn the_status_warns_if_only_some_members_forward() {
 }
 
 #[test]
-fn a_change_of_the_members_is_also_refused_if_the_address_answers_late() {
+fn a_membership_change_is_rejected_even_if_the_address_responds_late() {
     let (mut server, _) = start();
     server.cluster.kill(3);
     let address = server.endpoint.clone();
@@ -116,7 +116,7 @@ fn without_a_primary_the_member_answers_itself_and_names_no_address() {
 }
 
 #[tokio::test]
-async fn a_connection_to_a_primary_that_hangs_is_closed_when_another_one_serves() {
+async fn a_connection_to_a_hung_primary_is_closed_when_another_primary_takes_over() {
     let (server, _) = start();
     let port = server.endpoint.parse().expect("an address");
     let client = hello(Role::Client);
@@ -128,7 +128,7 @@ async fn a_connection_to_a_primary_that_hangs_is_closed_when_another_one_serves(
 }
 
 #[tokio::test]
-async fn a_forwarded_connection_is_never_a_members_and_is_not_forwarded_again() {
+async fn a_forwarded_connection_never_counts_as_a_member_and_is_not_forwarded_again() {
     let (server, _) = start();
     let port = server.endpoint.parse().expect("an address");
     let refusal = wire::dial(None, &port, &hello(Role::Peer), TIMEOUT).await.expect_err("refused").to_string();

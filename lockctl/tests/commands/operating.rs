@@ -27,7 +27,7 @@ fn used(server: &Server, resource: &str) -> Value {
 }
 
 #[test]
-fn every_command_of_an_operator_works_while_the_cluster_refuses_new_clients() {
+fn every_operator_command_works_while_the_cluster_rejects_new_clients() {
     let mut server = Server::start();
     drop(block_on(server.connect().close()));
     server.kill(0);
@@ -68,7 +68,7 @@ fn every_command_of_an_operator_works_while_the_cluster_refuses_new_clients() {
 }
 
 #[test]
-fn the_locks_of_an_ended_session_stay_taken_for_its_lease_unless_the_operator_says_now() {
+fn an_ended_sessions_locks_stay_held_for_its_lease_unless_the_operator_passes_now() {
     let (server, client) = Server::serving();
     let _guard = block_on(client.acquire("a", Mode::Exclusive)).expect("it is free");
     let session = client.session().to_string();
@@ -111,7 +111,7 @@ fn the_longest_prefix_and_client_name_are_accepted() {
 }
 
 #[test]
-fn a_missing_empty_or_double_selection_is_refused_before_the_cluster_is_asked() {
+fn a_missing_empty_or_double_selection_is_rejected_before_contacting_the_cluster() {
     for (line, expected) in [
         ("delete-mark --prefix ", "would select all marks"),
         ("delete-mark", "missing argument"),
@@ -164,7 +164,7 @@ fn a_watch_that_knows_one_member_follows_the_cluster_when_that_member_hangs() {
 }
 
 #[test]
-fn why_and_refusals_show_the_value_of_the_holder_as_text() {
+fn why_and_rejections_show_the_holders_value_as_text() {
     let (server, _client) = Server::serving();
     let holder = Job::spawn(&server, "--value ticket-7\u{1b} a");
     holder.started();
@@ -236,7 +236,7 @@ fn an_upgrade_is_refused_until_all_members_want_the_same_tokens() {
 }
 
 #[test]
-fn two_clusters_at_the_endpoints_are_loud() {
+fn two_clusters_at_the_endpoints_are_reported_prominently() {
     let [(first, _), (second, _)] = [Server::serving(), Server::serving()];
     let both = format!("{},{}", first.endpoint, second.endpoint);
     let file = first.cluster.dir.path().join("backup");

@@ -123,7 +123,7 @@ pub(crate) fn signal(child: &Child, signal: Signal) {
 }
 
 /// Processes that have their working directory or an open file in `directory`.
-pub(crate) fn users_of(directory: &Path) -> Vec<i32> {
+pub(crate) fn processes_using(directory: &Path) -> Vec<i32> {
     let uses = |process: &Path| {
         let files = fs::read_dir(process.join("fd")).into_iter().flatten().flatten().map(|entry| entry.path());
         let links = files.chain([process.join("cwd")]).filter_map(|link| fs::read_link(link).ok());

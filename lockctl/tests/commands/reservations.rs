@@ -19,7 +19,7 @@ fn until_waiting(server: &Server, count: usize) {
 }
 
 /// Starts `lockctl reserve`, and waits until it is in the queue of the lock or semaphore `a`.
-fn waiting_take(server: &Server, arguments: &str) -> Process {
+fn spawn_waiting_reserve(server: &Server, arguments: &str) -> Process {
     let mut command = lockctl(&server.endpoint, &["reserve", "--forever"]);
     let take = Process(command.args(arguments.split(' ')).spawn().expect("it starts"));
     let pid = format!(r#""pid":{},"#, take.0.id());
@@ -62,7 +62,7 @@ fn a_reservation_outlasts_failed_runs_and_a_restart_and_everybody_sees_it() {
 }
 
 #[test]
-fn two_waiting_calls_of_a_holder_get_one_reservation_and_a_take_over_goes_ahead_of_the_queue() {
+fn two_waiting_calls_of_one_holder_share_a_reservation_and_a_takeover_skips_the_queue() {
     let (server, _client) = Server::serving();
     let job = Job::spawn(&server, "a");
     job.started();
@@ -79,7 +79,7 @@ fn two_waiting_calls_of_a_holder_get_one_reservation_and_a_take_over_goes_ahead_
 }
 
 #[test]
-fn a_repetition_finds_the_permit_or_the_chosen_lock_and_a_cached_lock_counts_as_free() {
+fn a_repeated_reserve_finds_the_permit_or_chosen_lock_and_a_cached_lock_counts_as_free() {
     let (server, client) = Server::serving();
     let any =
         |holder| server.json(&["reserve", "--any=a", "--any=b", "--try", "--forever", "--as", holder])["name"].clone();
@@ -96,13 +96,13 @@ fn a_repetition_finds_the_permit_or_the_chosen_lock_and_a_cached_lock_counts_as_
 }
 
 #[test]
-fn unreserve_fails_and_names_the_take_while_one_of_its_holder_waits() {
+fn unreserve_fails_and_names_the_request_while_its_holder_has_one_waiting() {
     let (server, _client) = Server::serving();
     for name in ["a", "b", "a --limit 1"] {
         shell(&server, &format!("lockctl reserve {name} --as ann --forever"), 0);
     }
     for arguments in ["a", "a --name job-1", "a --limit 1", "--any b --any a"] {
-        let mut take = waiting_take(&server, &format!("{arguments} --as pr-7"));
+        let mut take = spawn_waiting_reserve(&server, &format!("{arguments} --as pr-7"));
         let text = shell(&server, "lockctl unreserve a --as pr-7", 75);
         assert!(text.contains(&format!("pid {})", take.0.id())) && text.contains("cancel each"), "{text}");
         shell(&server, "lockctl unreserve a --as pr; lockctl unreserve a --as pr-70; lockctl unreserve c --as pr-7", 0);
@@ -113,10 +113,10 @@ fn unreserve_fails_and_names_the_take_while_one_of_its_holder_waits() {
 }
 
 #[test]
-fn a_closed_pipe_does_not_hide_that_a_take_waits() {
+fn a_closed_pipe_does_not_hide_a_waiting_reservation_request() {
     let (server, _client) = Server::serving();
     shell(&server, RESERVE, 0);
-    let _take = waiting_take(&server, "a --as pr-7");
+    let _take = spawn_waiting_reserve(&server, "a --as pr-7");
     for (holder, expected) in [("pr-7", 75), ("ann", 0)] {
         let exit = exit_with_closed_pipe(&server.endpoint, &["unreserve", "a", "--json", "--as", holder]);
         assert_eq!(exit, Some(expected), "{holder}");
@@ -124,7 +124,7 @@ fn a_closed_pipe_does_not_hide_that_a_take_waits() {
 }
 
 #[test]
-fn unreserve_fails_while_a_take_of_its_holder_waits_in_the_http_service() {
+fn unreserve_fails_while_its_holder_has_a_request_waiting_in_the_http_service() {
     let (server, _client) = Server::serving();
     let service = Service::start(&server.endpoint);
     shell(&server, RESERVE, 0);
@@ -137,10 +137,10 @@ fn unreserve_fails_while_a_take_of_its_holder_waits_in_the_http_service() {
 }
 
 #[test]
-fn unreserve_fails_for_a_take_that_has_the_lock_but_not_yet_its_reservation() {
+fn unreserve_fails_for_a_request_that_has_the_lock_but_not_yet_its_reservation() {
     let (server, _client) = Server::serving();
     shell(&server, RESERVE, 0);
-    let mut take = waiting_take(&server, "a --as pr-7");
+    let mut take = spawn_waiting_reserve(&server, "a --as pr-7");
     signal(&take.0, Signal::STOP);
     shell(&server, "lockctl unreserve a --as ann", 0);
     shell(&server, "lockctl unreserve a --as pr-7", 75);
@@ -150,18 +150,18 @@ fn unreserve_fails_for_a_take_that_has_the_lock_but_not_yet_its_reservation() {
 }
 
 #[test]
-fn unreserve_fails_if_a_take_waits_behind_the_forced_reservation_of_its_holder() {
+fn unreserve_fails_if_a_request_waits_behind_its_holders_force_released_reservation() {
     let (server, _client) = Server::serving();
     let service = Service::start(&server.endpoint);
     let (_, promised) = service.ask("POST", "/v1/reservations?name=a&holder=pr-7&for=1h&wait=20s", &[], "");
     server.text(&["end-session", &promised["id"].to_string()]);
-    let mut take = waiting_take(&server, "a --as pr-7");
+    let mut take = spawn_waiting_reserve(&server, "a --as pr-7");
     assert!(shell(&server, "lockctl unreserve a --as pr-7", 75).contains("has ended"));
     assert_eq!(exit_of(&mut take.0), Some(0));
 }
 
 #[test]
-fn unreserve_succeeds_during_the_wait_after_a_restore() {
+fn unreserve_succeeds_during_the_waiting_period_after_a_restore() {
     let (mut server, _client) = Server::serving();
     shell(&server, RESERVE, 0);
     server.kill(0);
@@ -175,10 +175,10 @@ fn unreserve_succeeds_during_the_wait_after_a_restore() {
 }
 
 #[test]
-fn unreserve_succeeds_if_it_ends_a_waiting_repetition_with_the_reservation() {
+fn unreserve_succeeds_if_it_ends_a_waiting_repeated_request_along_with_the_reservation() {
     let (server, _client) = Server::serving();
     shell(&server, RESERVE, 0);
-    let [mut first, mut repetition] = [(); 2].map(|()| waiting_take(&server, "a --as pr-7"));
+    let [mut first, mut repetition] = [(); 2].map(|()| spawn_waiting_reserve(&server, "a --as pr-7"));
     signal(&repetition.0, Signal::STOP);
     shell(&server, "lockctl unreserve a --as ann", 0);
     assert_eq!(exit_of(&mut first.0), Some(0));
@@ -188,7 +188,7 @@ fn unreserve_succeeds_if_it_ends_a_waiting_repetition_with_the_reservation() {
 }
 
 #[test]
-fn unreserve_succeeds_beside_ordinary_runs_with_the_name_of_its_holder() {
+fn unreserve_succeeds_despite_ordinary_runs_named_like_its_holder() {
     let (server, _client) = Server::serving();
     let holds = Job::spawn(&server, "--as pr-7 --name pr-7 a");
     holds.started();
@@ -200,7 +200,7 @@ fn unreserve_succeeds_beside_ordinary_runs_with_the_name_of_its_holder() {
 }
 
 #[test]
-fn unreserve_needs_no_right_to_list_and_says_what_it_cannot_see() {
+fn unreserve_needs_no_list_permission_and_says_what_it_cannot_see() {
     let cluster = start_with_rules("", Some("[[rule]]\nclient = 'me'\nmay = ['acquire', 'reserve']"));
     let messages = |arguments: &[&str]| {
         let output = configured(cluster.dir.path(), arguments).output().expect("it runs");
@@ -222,7 +222,7 @@ fn reserve_rejects_a_star_and_warns_of_a_question_mark() {
 }
 
 #[test]
-fn reserve_warns_of_a_present_use_of_the_other_kind_and_its_remedy_blocks_that_use() {
+fn reserve_warns_if_the_name_is_in_use_as_the_other_kind_and_its_remedy_blocks_that_use() {
     let (server, _client) = Server::serving();
     for (used, reserved, remedy, right) in [
         ("--limit 2 db", "db", "with --limit 2 --weight 2", "db --limit 2 --weight 2"),
@@ -270,7 +270,7 @@ fn a_restore_keeps_and_lists_the_reservations() {
 }
 
 #[test]
-fn the_term_forever_has_no_end_as_over_http() {
+fn a_duration_of_forever_never_expires_as_over_http() {
     let (server, _client) = Server::serving();
     assert_eq!(server.json(&["reserve", "a", "--as=ann", "--for=forever"]).get("left_ms"), Some(&Value::Null));
 }
@@ -300,7 +300,7 @@ fn a_mistake_is_refused_with_its_cause() {
 
 /// `tests/hosts/test_reboots.py` runs the recipe that needs systemd.
 #[test]
-fn the_steps_of_the_guide_deploy_with_rising_tokens_and_leave_no_reservation() {
+fn the_guides_steps_deploy_with_rising_tokens_and_leave_no_reservation() {
     let (server, _client) = Server::serving();
     shell(&server, "printf '#!/bin/sh\\necho $LOCK_TOKEN' > deploy.sh; chmod +x deploy.sh", 0);
     let samples = test_cluster::manual::samples("docs/guides/reservations.md", "sh");

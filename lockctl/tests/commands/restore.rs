@@ -6,7 +6,7 @@ use crate::program::{output, until};
 use crate::server::{Server, ThisProgram};
 
 #[test]
-fn a_restore_on_the_only_living_host_needs_the_command_that_it_names_and_old_tickets_are_spent() {
+fn a_restore_on_the_last_surviving_host_needs_the_suggested_command_and_old_tickets_are_spent() {
     let mut server = Server::start_members(3);
     let ticket = server.cluster.dir.path().join("ticket").display().to_string();
     server.text(&["members", "wait"]);
@@ -91,7 +91,7 @@ fn a_restore_from_a_file_on_new_hosts_prints_no_warning() {
 }
 
 #[test]
-fn a_restored_cluster_that_waits_is_not_serving_but_its_operator_can_work() {
+fn a_restored_cluster_in_its_waiting_period_is_not_serving_but_its_operator_can_work() {
     let mut cluster = Launcher::<ThisProgram>::stopped(1);
     let arguments = [vec!["restore".to_owned()], cluster.arguments(1)].concat();
     cluster.program.command(1, &arguments).output().expect("it runs");

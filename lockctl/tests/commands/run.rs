@@ -119,7 +119,7 @@ fn a_command_can_handle_the_signals_that_lockctl_gets() {
 }
 
 #[test]
-fn p6_sigint_from_a_process_gives_the_status_130() {
+fn p6_sigint_from_a_process_gives_exit_status_130() {
     let cluster = Cluster::start(1);
     let directory = tempfile::tempdir().expect("a directory");
     let mut command = Command::new("env");
@@ -133,7 +133,7 @@ fn p6_sigint_from_a_process_gives_the_status_130() {
 
 #[test]
 #[cfg(not(plumeria_portable))]
-fn p3_ctrl_c_ends_a_worker_although_its_script_then_succeeds() {
+fn p3_ctrl_c_terminates_a_worker_even_if_its_script_then_succeeds() {
     // In some rounds, the wrapper dies while `lockctl` is searching for its processes.
     for round in 0..20 {
         let cluster = Cluster::start(1);
@@ -148,7 +148,8 @@ fn p3_ctrl_c_ends_a_worker_although_its_script_then_succeeds() {
             fs::write(directory.path().join("late"), "").expect("written");
             let is_listener =
                 |pid: &i32| fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|it| it.contains("--keys"));
-            let listener = program::users_of(directory.path()).into_iter().find(is_listener).expect("a listener");
+            let listener =
+                program::processes_using(directory.path()).into_iter().find(is_listener).expect("a listener");
             test_cluster::signal(listener.unsigned_abs(), Signal::STOP);
         }
         keyboard.write_all(b"\x03").expect("it listens");
@@ -210,7 +211,7 @@ fn a_stopped_command_gets_forwarded_signals() {
 }
 
 #[test]
-fn processes_that_the_command_left_get_forwarded_signals() {
+fn lingering_processes_get_forwarded_signals() {
     let cluster = Cluster::start(1);
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("pid");
@@ -241,7 +242,7 @@ fn a_command_ignores_sighup_if_the_caller_of_lockctl_does() {
 }
 
 #[test]
-fn processes_that_the_command_left_end_before_the_lock_is_released() {
+fn lingering_processes_exit_before_the_lock_is_released() {
     let cluster = Cluster::start(1);
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("pid");
@@ -253,7 +254,7 @@ fn processes_that_the_command_left_end_before_the_lock_is_released() {
 }
 
 #[test]
-fn p2_the_leftovers_that_lockctl_ends_are_named() {
+fn p2_lingering_processes_that_lockctl_terminates_are_listed() {
     let cluster = Cluster::start(1);
     let said =
         |flag, script| output(&endpoints(&cluster), &["run", "--linger=0", flag, "l", "--", "sh", "-c", script]).2;
@@ -290,7 +291,7 @@ fn l22_without_renewals_a_command_gets_sigterm_and_then_sigkill() {
 }
 
 #[test]
-fn a_command_that_takes_no_sigterm_is_killed_after_the_grace_although_the_lease_is_renewed() {
+fn a_command_that_ignores_sigterm_is_killed_after_the_grace_period_despite_renewals() {
     let cluster = Cluster::start(1);
     let script = "trap 'echo terminated' TERM; echo started; while :; do sleep 0.02; done";
     let arguments = ["run", "--lease", "3s", "--grace", "1s", "l", "--", "sh", "-c", script];
@@ -305,7 +306,7 @@ fn a_command_that_takes_no_sigterm_is_killed_after_the_grace_although_the_lease_
 }
 
 #[test]
-fn l22_a_command_ends_in_time_although_stderr_is_blocked() {
+fn l22_a_command_is_terminated_in_time_even_if_stderr_is_blocked() {
     let cluster = Cluster::start(1);
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("pid");
@@ -369,7 +370,7 @@ fn ignored_signals() -> u64 {
 }
 
 #[test]
-fn every_signal_that_ends_a_process_ends_the_command_and_its_children() {
+fn every_terminating_signal_terminates_the_command_and_its_children() {
     let cluster = Cluster::start(1);
     let directory = tempfile::tempdir().expect("a directory");
     let harmless = [Signal::CHILD, Signal::CONT, Signal::STOP, Signal::TSTP, Signal::TTIN, Signal::TTOU, Signal::URG];
@@ -424,7 +425,7 @@ fn a_signal_is_not_lost_while_lockctl_starts() {
 }
 
 #[test]
-fn a_limit_of_open_files_is_refused_or_has_no_effect() {
+fn an_open_file_limit_is_either_rejected_or_harmless() {
     let cluster = Cluster::start(1);
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("pid");
@@ -452,7 +453,7 @@ fn a_limit_of_open_files_is_refused_or_has_no_effect() {
 }
 
 #[test]
-fn orphans_that_come_to_lockctl_are_reaped() {
+fn orphans_adopted_by_lockctl_are_reaped() {
     // The test re-runs this binary with `TEST_SUBREAPER` set. It then becomes a `lockctl` that adopts orphans, as PID 1
     // in a container does.
     if let Some(arguments) = std::env::var_os(SUBREAPER) {
@@ -472,7 +473,7 @@ fn orphans_that_come_to_lockctl_are_reaped() {
          0.02; done"
     );
     let mut lockctl = Command::new(std::env::current_exe().expect("it runs"));
-    lockctl.args(["--exact", "run::orphans_that_come_to_lockctl_are_reaped", "--nocapture"]).stdout(Stdio::null());
+    lockctl.args(["--exact", "run::orphans_adopted_by_lockctl_are_reaped", "--nocapture"]).stdout(Stdio::null());
     lockctl
         .env("LOCK_ENDPOINTS", endpoints(&cluster))
         .env(SUBREAPER, ["run", "l", "--", "sh", "-c", &script].join("\n"));
@@ -572,7 +573,7 @@ fn ctrl_z_does_not_stop_a_waiting_run_that_no_shell_could_continue() {
 }
 
 #[test]
-fn the_log_of_the_client_is_off_unless_asked_for_and_has_no_colours_in_a_file() {
+fn client_logging_is_off_by_default_and_has_no_colours_in_a_file() {
     let cluster = Cluster::start(1);
     let mut quiet = lockctl(&endpoints(&cluster), &["run", "l", "--", "sh", "-c", "echo $RUST_LOG >&2"]);
     let quiet = quiet.env("RUST_LOG", "trace").output().expect("it runs");

@@ -94,7 +94,7 @@ fn listings_and_completions_show_permits() {
 }
 
 #[test]
-fn a_forced_permit_ends_its_command_before_the_next_one_starts_and_a_watch_shows_it() {
+fn a_force_released_permit_stops_its_command_before_the_next_starts_and_a_watch_shows_it() {
     let (server, client) = Server::serving();
     let mut forced = Job::spawn(&server, "--lease 5s --limit 1 s");
     let started = forced.started();
@@ -121,7 +121,7 @@ fn a_forced_permit_ends_its_command_before_the_next_one_starts_and_a_watch_shows
 }
 
 #[test]
-fn l22_a_command_ends_if_its_permit_is_not_renewed() {
+fn l22_a_command_is_terminated_if_its_permit_is_not_renewed() {
     let (server, _client) = Server::serving();
     let mut job = Job::spawn(&server, "--lease 3s --limit 2 s");
     let pid = job.started().pid;

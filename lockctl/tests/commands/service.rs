@@ -34,7 +34,7 @@ fn clients_that_acquire_the_same_locks_in_different_order_do_not_block_each_othe
 }
 
 #[test]
-fn names_are_shown_as_they_are_and_no_client_can_drive_the_terminal() {
+fn names_are_shown_verbatim_and_no_client_can_control_the_terminal() {
     let server = Server::start();
     let builder = LockClient::builder([&server.endpoint]).name("\u{1b}[31m\u{9b}2Jevil\u{202e}");
     let client = block_on(builder.connect_timeout(program::TIMEOUT).connect()).expect("a session");
@@ -114,7 +114,7 @@ fn without_variables_the_holder_has_the_name_from_the_user_database() {
 }
 
 #[test]
-fn the_benchmark_prints_each_figure_and_leaves_nothing_held() {
+fn the_benchmark_prints_each_result_and_leaves_nothing_held() {
     let server = Server::start();
     let client = server.connect();
     let arguments = ["bench", "--duration", "40ms", "--clients", "3", "--in-flight", "4", "--tasks", "2", "--json"];

@@ -30,7 +30,7 @@ fn started(mut script: Command) -> Child {
     script.spawn().expect("it starts")
 }
 
-fn said(mut script: Command) -> (Option<i32>, String) {
+fn status_and_output(mut script: Command) -> (Option<i32>, String) {
     let mut shell = script.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it starts");
     // The output fits into the pipes.
     let exit = exit_of(&mut shell);
@@ -77,7 +77,7 @@ fn a_shell_holds_the_lock_from_acquire_to_release() {
 }
 
 #[test]
-fn a_lock_ends_with_the_shell_however_that_ends() {
+fn a_lock_is_released_however_its_shell_exits() {
     let cluster = Cluster::start(1);
     let dir = directory();
     let mut shell =
@@ -94,7 +94,7 @@ fn reading_the_output_of_a_script_does_not_wait_for_the_release() {
     let cluster = Cluster::start(1);
     let dir = directory();
     let text = "all=$(lockctl acquire --pid $$ l 2>&1) && echo got $all; lockctl release --pid $$ l";
-    let (exit, text) = said(script(&cluster, &dir, text));
+    let (exit, text) = status_and_output(script(&cluster, &dir, text));
     assert!(exit == Some(0) && text.starts_with("got "), "{exit:?} {text}");
 }
 
@@ -109,9 +109,9 @@ fn a_shell_releases_only_its_own_lock_and_acquires_none_twice() {
         "lockctl acquire --pid $$ own > token; while [ -e token ]; do sleep 0.02; done",
     ));
     pid_in(&dir.path().join("token"));
-    let (exit, text) = said(script(&cluster, &dir, "lockctl release --pid $$ own; exit $?"));
+    let (exit, text) = status_and_output(script(&cluster, &dir, "lockctl release --pid $$ own; exit $?"));
     assert!(exit == Some(1) && text.contains("has not acquired 'own'") && text.lines().count() == 1, "{text}");
-    let (exit, text) = said(script(&cluster, &dir, "lockctl release --pid $$ other; exit $?"));
+    let (exit, text) = status_and_output(script(&cluster, &dir, "lockctl release --pid $$ other; exit $?"));
     assert!(exit == Some(1) && text.contains("has not acquired 'other'") && text.lines().count() == 1, "{text}");
     let pid = owner.id().to_string();
     let (exit, _, text) = output(&endpoints(&cluster), &["acquire", "--pid", &pid, "own"]);
@@ -146,7 +146,7 @@ fn an_acquire_that_fails_or_is_killed_leaves_the_queue() {
     let cluster = Cluster::start(1);
     let dir = directory();
     let held = held_elsewhere(&cluster, "l");
-    let (exit, text) = said(script(&cluster, &dir, "lockctl acquire --pid $$ --try l; exit $?"));
+    let (exit, text) = status_and_output(script(&cluster, &dir, "lockctl acquire --pid $$ --try l; exit $?"));
     assert!(exit == Some(75) && text.contains("'l' was not acquired") && text.lines().count() == 1, "{text}");
     let mut waiting = started(script(&cluster, &dir, "exec lockctl acquire --pid $PPID l"));
     until("it waits", || cluster.control.waiters("l") == 1);
@@ -154,13 +154,13 @@ fn an_acquire_that_fails_or_is_killed_leaves_the_queue() {
     waiting.wait().expect("a child");
     until("it has left the queue", || cluster.control.waiters("l") == 0);
     drop(held);
-    let (exit, text) = said(script(&cluster, &dir, "lockctl acquire --pid $PPID --json l"));
+    let (exit, text) = status_and_output(script(&cluster, &dir, "lockctl acquire --pid $PPID --json l"));
     let acquired: Value = serde_json::from_str(&text).expect("JSON");
     assert!(exit == Some(0) && acquired["token"].as_u64() > Some(0) && acquired["name"] == "l", "{text}");
 }
 
 #[test]
-fn without_a_process_that_stays_no_lock_is_acquired_and_the_error_shows_the_remedy() {
+fn acquire_fails_with_a_remedy_if_no_owner_process_outlives_it() {
     let cluster = Cluster::start(1);
     let dir = directory();
     for (call, remedy) in [
@@ -169,23 +169,23 @@ fn without_a_process_that_stays_no_lock_is_acquired_and_the_error_shows_the_reme
         ("lockctl release l; exit $?", "lockctl release --pid $$ NAME"),
         ("exec lockctl acquire --pid $$ l", "would be released immediately"),
     ] {
-        let (exit, text) = said(script(&cluster, &dir, call));
+        let (exit, text) = status_and_output(script(&cluster, &dir, call));
         assert!(exit == Some(2) && text.lines().count() == 1, "{call}: {exit:?} {text}");
         assert!(text.contains(remedy) && text.contains("lockctl run"), "{call}: {text}");
     }
-    let (exit, text) = said(script(&cluster, &dir, "lockctl acquire --pid 99999999 l"));
+    let (exit, text) = status_and_output(script(&cluster, &dir, "lockctl acquire --pid 99999999 l"));
     assert!(exit == Some(2) && text.contains("there is no process 99999999"), "{text}");
 
     let mut zombie = Command::new("true").spawn().expect("it starts");
     let stat = format!("/proc/{}/stat", zombie.id());
     until("it has exited", || fs::read_to_string(&stat).expect("it is listed").contains(") Z "));
-    let (exit, text) = said(script(&cluster, &dir, &format!("lockctl acquire --pid {} l", zombie.id())));
+    let (exit, text) = status_and_output(script(&cluster, &dir, &format!("lockctl acquire --pid {} l", zombie.id())));
     assert!(exit == Some(2) && text.contains("or it has exited"), "{text}");
     zombie.wait().expect("it has ended");
 }
 
 #[test]
-fn a_lock_from_a_subshell_covers_the_server_that_its_script_becomes() {
+fn a_lock_acquired_in_a_subshell_covers_the_server_that_its_script_execs() {
     let script = "
 (lockctl acquire --pid $$ $L > token || exit; touch held) &
 exec sh -c 'until [ -e held ]; do sleep 0.02; done; lockctl run --wait 1s --quiet $L -- true; echo $?'";
@@ -208,7 +208,7 @@ fn make_holds_a_lock_from_one_line_of_a_recipe_to_another() {
     let recipe = "all:\n\tlockctl acquire --pid $$PPID l > token\n\tsleep 0.2; lockctl --json inspect l > state\n\
                   \tlockctl release --pid $$PPID l\n";
     fs::write(dir.path().join("Makefile"), recipe).expect("written");
-    let (exit, text) = said(script(&cluster, &dir, "make"));
+    let (exit, text) = status_and_output(script(&cluster, &dir, "make"));
     let state = fs::read_to_string(dir.path().join("state")).expect("text");
     let token = fs::read_to_string(dir.path().join("token")).expect("text");
     let state: serde_json::Value = serde_json::from_str(&state).expect("JSON");
@@ -222,7 +222,7 @@ fn shells_of_one_caller_that_work_under_a_lock_exclude_each_other() {
     let dir = directory();
     let work = "lockctl acquire --pid $$ l > /dev/null; mkdir busy && sleep 0.05 && rmdir busy || echo both";
     let text = format!("for i in 1 2 3 4; do sh -c '{work}' & done; wait");
-    let (exit, text) = said(script(&cluster, &dir, &text));
+    let (exit, text) = status_and_output(script(&cluster, &dir, &text));
     // On a busy machine, a shell reports that it is waiting.
     assert!(exit == Some(0) && text.lines().all(|line| line.starts_with("lockctl: waiting for l")), "{text}");
 }
@@ -269,7 +269,7 @@ fn the_background_process_keeps_no_file_and_no_directory_of_its_caller() {
                 cd ..; while [ -e token ]; do sleep 0.02; done";
     let mut shell = started(script(&cluster, &dir, text));
     pid_in(&dir.path().join("token"));
-    until("the directory is free", || program::users_of(&dir.path().join("mount")).is_empty());
+    until("the directory is free", || program::processes_using(&dir.path().join("mount")).is_empty());
     assert_eq!(cluster.control.holders("l"), 1);
     fs::remove_file(dir.path().join("token")).expect("it is there");
     assert_eq!(exit_of(&mut shell), Some(0));
@@ -282,7 +282,7 @@ fn an_acquire_has_its_own_exit_status_although_the_caller_ignores_sigchld() {
     // The owner is the process that runs all tests, so no other test may use this name.
     let _held = held_elsewhere(&cluster, "own-status");
     let text = "trap '' CHLD; exec lockctl acquire --pid $PPID --try own-status";
-    assert_eq!(said(script(&cluster, &dir, text)).0, Some(75));
+    assert_eq!(status_and_output(script(&cluster, &dir, text)).0, Some(75));
     let text = "trap '' CHLD; exec lockctl run m -- sh -c 'exit 5'";
-    assert_eq!(said(script(&cluster, &dir, text)).0, Some(5));
+    assert_eq!(status_and_output(script(&cluster, &dir, text)).0, Some(5));
 }

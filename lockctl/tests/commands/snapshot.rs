@@ -49,7 +49,7 @@ fn a_backup_is_complete_private_and_can_be_described() {
 }
 
 #[test]
-fn overwrite_puts_a_backup_of_another_cluster_or_of_a_later_state_aside() {
+fn overwrite_moves_aside_a_backup_of_another_cluster_or_a_later_state() {
     let members = member::start(2);
     for (old, expected) in [
         (BackupHeader { cluster: 8, op: 1, ..backup_header() }, Some("was a backup of another cluster")),
@@ -71,7 +71,7 @@ fn overwrite_puts_a_backup_of_another_cluster_or_of_a_later_state_aside() {
 }
 
 #[test]
-fn overwrite_puts_a_backup_of_a_newer_format_aside() {
+fn overwrite_moves_aside_a_backup_in_a_newer_format() {
     let members = member::start(2);
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("backup");
@@ -187,7 +187,7 @@ fn a_backup_comes_from_the_primary_behind_its_published_port() {
 }
 
 #[test]
-fn a_destination_that_cannot_be_written_is_refused_before_a_member_is_asked() {
+fn an_unwritable_destination_is_rejected_before_contacting_a_member() {
     // This address accepts connections but never responds, so a query would time out with a different status.
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = silent.local_addr().expect("it has one").to_string();

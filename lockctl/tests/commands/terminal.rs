@@ -20,7 +20,7 @@ fn at_terminal(members: &Members, arguments: &str, variables: &[(&str, &str)]) -
 }
 
 /// All output, and the exit status.
-fn ended(mut child: Child) -> (String, Option<i32>) {
+fn wait_for_exit(mut child: Child) -> (String, Option<i32>) {
     let mut output = String::new();
     child.stdout.take().expect("it is piped").read_to_string(&mut output).expect("text");
     (output, child.wait().expect("a child").code())
@@ -36,23 +36,23 @@ fn plain(output: &str) -> String {
 }
 
 #[test]
-fn status_and_locks_fit_into_80_columns_and_have_colour_unless_it_is_unwanted() {
+fn status_and_locks_fit_into_80_columns_and_use_colour_unless_disabled() {
     let members = member::start(2);
     for arguments in ["status", "status --wide", "members"] {
-        let (output, exit) = ended(at_terminal(&members, arguments, &[]));
+        let (output, exit) = wait_for_exit(at_terminal(&members, arguments, &[]));
         assert_eq!(exit, Some(0), "{output}");
         assert!(output.contains("\u{1b}[1m") && output.contains("\u{1b}[31m"), "{output:?}");
         let fits = plain(&output).lines().all(|line| line.trim_end().chars().count() <= 80);
         assert!(fits || arguments.contains("wide"), "{output}");
     }
     for variable in [("NO_COLOR", "1"), ("TERM", "dumb")] {
-        let (output, _) = ended(at_terminal(&members, "status", &[variable]));
+        let (output, _) = wait_for_exit(at_terminal(&members, "status", &[variable]));
         assert!(output.contains("serving") && !output.contains('\u{1b}'), "{output:?}");
     }
 }
 
 #[test]
-fn a_key_ends_a_watch_and_the_terminal_is_as_before() {
+fn a_key_press_ends_a_watch_and_restores_the_terminal() {
     let members = member::start(2);
     for arguments in ["status --watch", "locks --watch"] {
         let mut watch = at_terminal(&members, &format!("{arguments} && stty -a"), &[]);
@@ -67,7 +67,7 @@ fn a_key_ends_a_watch_and_the_terminal_is_as_before() {
         }
         watch.stdin.as_mut().expect("it is piped").write_all(b"q").expect("it reads");
         watch.stdout = Some(stdout);
-        let (rest, exit) = ended(watch);
+        let (rest, exit) = wait_for_exit(watch);
         assert_eq!(exit, Some(0), "{arguments}");
         assert!(rest.contains("\u{1b}[?1049l") && rest.contains(" icanon") && rest.contains(" echo "), "{rest:?}");
     }

@@ -51,7 +51,7 @@ pub(crate) fn start_with_rules(expiring: &str, rules: Option<&str>) -> Launcher<
     );
     fs::create_dir(cluster.dir.path().join("plumeria")).expect("made");
     fs::write(cluster.dir.path().join("plumeria/lockctl.toml"), text).expect("written");
-    until("the cluster serves", || said(&mut configured(cluster.dir.path(), &["status"])).0 == Some(0));
+    until("the cluster serves", || status_and_output(&mut configured(cluster.dir.path(), &["status"])).0 == Some(0));
     cluster
 }
 
@@ -62,25 +62,28 @@ pub(crate) fn configured(dir: &Path, arguments: &[&str]) -> Command {
     command
 }
 
-fn said(command: &mut Command) -> (Option<i32>, String) {
+fn status_and_output(command: &mut Command) -> (Option<i32>, String) {
     let output = command.output().expect("it runs");
     (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
 }
 
 #[test]
-fn the_file_of_the_user_is_enough_and_variables_and_flags_take_precedence() {
+fn the_users_config_file_is_enough_and_variables_and_flags_take_precedence() {
     let cluster = start("");
     let dir = cluster.dir.path();
     let endpoint = cluster.endpoints[0].to_string();
-    assert_eq!(said(&mut configured(dir, &["run", "a", "--", "echo", "done"])), (Some(0), "done\n".to_owned()));
-    let (exit, text) = said(configured(dir, &["status"]).env("LOCK_ENDPOINTS", NO_SERVER));
+    assert_eq!(
+        status_and_output(&mut configured(dir, &["run", "a", "--", "echo", "done"])),
+        (Some(0), "done\n".to_owned())
+    );
+    let (exit, text) = status_and_output(configured(dir, &["status"]).env("LOCK_ENDPOINTS", NO_SERVER));
     assert!(exit == Some(69) && text.contains(NO_SERVER), "{text}");
     assert_eq!(
-        said(configured(dir, &["status", "--endpoints", &endpoint]).env("LOCK_ENDPOINTS", NO_SERVER)).0,
+        status_and_output(configured(dir, &["status", "--endpoints", &endpoint]).env("LOCK_ENDPOINTS", NO_SERVER)).0,
         Some(0)
     );
     let (exit, text) =
-        said(configured(dir, &["status", "--endpoints", &endpoint]).env("LOCK_CONFIG", dir.join("none")));
+        status_and_output(configured(dir, &["status", "--endpoints", &endpoint]).env("LOCK_CONFIG", dir.join("none")));
     assert!(exit == Some(2) && text.contains("none: there is no such file"), "{text}");
 }
 
@@ -88,7 +91,7 @@ fn the_file_of_the_user_is_enough_and_variables_and_flags_take_precedence() {
 fn the_history_needs_a_certificate_that_may_list_the_names() {
     let cluster = start_with_rules("", Some("[[rule]]\nclient = 'me'\nmay = ['list']\nprefix = 'ours/'\n"));
     for (prefix, expected) in [("ours/", 0), ("ours", 77), ("", 77)] {
-        let (exit, text) = said(&mut configured(cluster.dir.path(), &["history", prefix]));
+        let (exit, text) = status_and_output(&mut configured(cluster.dir.path(), &["history", prefix]));
         assert_eq!(exit, Some(expected), "{text}");
     }
     let (exit, _, stderr) = output(&cluster.endpoints[0].to_string(), &["history"]);
@@ -96,7 +99,7 @@ fn the_history_needs_a_certificate_that_may_list_the_names() {
 }
 
 #[test]
-fn a_connection_error_of_tls_is_short_and_names_the_variables() {
+fn a_tls_connection_error_is_short_and_names_the_variables() {
     let cluster = start("");
     let endpoint = cluster.endpoints[0].to_string();
     for command in [
@@ -109,12 +112,12 @@ fn a_connection_error_of_tls_is_short_and_names_the_variables() {
         let (exit, _, stderr) = output(&endpoint, &[&["--connect-timeout", "200ms"], command].concat());
         assert!(exit == 69 && stderr.contains("set LOCK_TLS_CERT") && stderr.len() < 130, "{stderr}");
     }
-    let (exit, text) = said(&mut configured(cluster.dir.path(), &["status", "--tls-cluster", "other"]));
+    let (exit, text) = status_and_output(&mut configured(cluster.dir.path(), &["status", "--tls-cluster", "other"]));
     assert!(exit == Some(69) && text.contains("LOCK_TLS_CLUSTER") && !text.contains("cluster is running"), "{text}");
 }
 
 #[test]
-fn a_client_with_rights_for_one_prefix_can_run_jobs_and_ask_why_only_there() {
+fn a_client_limited_to_one_prefix_can_run_jobs_and_use_why_only_there() {
     let cluster = start_with_rules("", Some("[[rule]]\nclient = 'me'\nprefix = 'team/'\nmay = ['acquire', 'list']"));
     for (line, status, expected) in [
         ("run --limit 2 team/s -- echo ran", 0, "ran"),
@@ -129,7 +132,7 @@ fn a_client_with_rights_for_one_prefix_can_run_jobs_and_ask_why_only_there() {
         ("run --once-per 1d other -- echo ran", 77, "no access rule allows"),
         ("delete-mark team/job", 77, "no access rule allows"),
     ] {
-        let (exit, text) = said(&mut configured(cluster.dir.path(), &line.split(' ').collect::<Vec<_>>()));
+        let (exit, text) = status_and_output(&mut configured(cluster.dir.path(), &line.split(' ').collect::<Vec<_>>()));
         assert!(exit == Some(status) && text.contains(expected), "{line}: {exit:?} {text}");
     }
 }
@@ -143,7 +146,7 @@ fn a_client_that_may_not_list_is_quiet_only_about_a_run_of_its_own_period() {
         // In the year after a leap day, the two schedules overlap, which gives status 78.
         let fail_afterwards = ["sh", "-c", "\"$@\" false; case $? in 0|78) exit 9; esac", "sh"];
         let line = [&job("0 0 29 2 *")[..], &fail_afterwards, &other_host, &job(schedule)].concat();
-        said(&mut configured(cluster.dir.path(), &line))
+        status_and_output(&mut configured(cluster.dir.path(), &line))
     };
     assert_eq!(during_a_run("0 0 29 2 *"), (Some(9), String::new()));
     let (exit, text) = during_a_run("@daily");
@@ -154,7 +157,7 @@ fn a_client_that_may_not_list_is_quiet_only_about_a_run_of_its_own_period() {
 fn status_warns(expiring: &str, owner: &str) {
     let cluster = start(expiring);
     for arguments in [&["status"][..], &["status", "--json"]] {
-        let (exit, text) = said(&mut configured(cluster.dir.path(), arguments));
+        let (exit, text) = status_and_output(&mut configured(cluster.dir.path(), arguments));
         assert!(exit == Some(0) && text.contains(&format!("the certificate of {owner} expires at 2")), "{text}");
         assert_eq!(text.matches("the certificate of").count(), 1, "{text}");
     }
@@ -176,7 +179,7 @@ fn an_operator_whose_own_quota_is_used_up_sees_that_and_ends_the_sessions_of_the
     let cluster = start_with_rules("", Some(rules));
     let command = |line: &str| configured(cluster.dir.path(), &line.split(' ').collect::<Vec<_>>());
     let mut holder = crate::http::caller::Process(command("run --lease 5s a -- sleep 60").spawn().expect("it starts"));
-    until("it holds the lock", || said(&mut command("sessions")).1.ends_with("  me\n"));
+    until("it holds the lock", || status_and_output(&mut command("sessions")).1.ends_with("  me\n"));
     for (line, status, expected) in [
         ("run b -- true", 69, "quota"),
         ("usage", 0, " 1/1 "),
@@ -184,32 +187,32 @@ fn an_operator_whose_own_quota_is_used_up_sees_that_and_ends_the_sessions_of_the
         ("end-session --identity m", 1, "has no active sessions"),
         ("end-session --identity me", 0, "stay held until the lease expires"),
     ] {
-        let (exit, text) = said(&mut command(line));
+        let (exit, text) = status_and_output(&mut command(line));
         assert!(exit == Some(status) && text.contains(expected), "{line}: {exit:?} {text}");
     }
     assert_eq!(crate::program::exit_of(&mut holder.0), Some(76));
 }
 
 #[test]
-fn a_client_with_rights_for_one_prefix_sees_its_own_use_and_ends_nothing_outside() {
+fn a_client_limited_to_one_prefix_sees_its_own_usage_and_ends_no_sessions_outside_it() {
     let cluster =
         start_with_rules("", Some("[[rule]]\nclient = 'me'\nprefix = 'team/'\nmay = ['list', 'force-release']"));
     for (line, status) in
         [("usage", 0), ("end-session 1", 77), ("delete-mark --prefix t", 77), ("delete-mark --prefix team/", 1)]
     {
-        let (exit, text) = said(&mut configured(cluster.dir.path(), &line.split(' ').collect::<Vec<_>>()));
+        let (exit, text) = status_and_output(&mut configured(cluster.dir.path(), &line.split(' ').collect::<Vec<_>>()));
         assert_eq!(exit, Some(status), "{line}: {text}");
     }
 }
 
 #[test]
-fn a_run_that_loses_its_lock_after_a_change_of_the_ca_names_the_refusal() {
+fn a_run_that_loses_its_lock_after_a_ca_change_reports_the_tls_failure() {
     let mut cluster = start("");
     let other = start("");
     let started = cluster.dir.path().join("started");
     let job = format!("touch {}; sleep 600", started.display());
     let mut command = configured(cluster.dir.path(), &["run", "--lease=8s", "a", "--", "sh", "-c", &job]);
-    let run = std::thread::spawn(move || said(&mut command));
+    let run = std::thread::spawn(move || status_and_output(&mut command));
     until("the command runs", || started.exists());
     cluster.kill(1);
     cluster.extra[0] = other.extra[0].clone();
@@ -222,7 +225,7 @@ fn a_run_that_loses_its_lock_after_a_change_of_the_ca_names_the_refusal() {
 #[test]
 fn a_run_warns_if_its_certificate_expires_soon() {
     let cluster = start("me");
-    let (exit, text) = said(&mut configured(cluster.dir.path(), &["run", "--quiet", "a", "--", "true"]));
+    let (exit, text) = status_and_output(&mut configured(cluster.dir.path(), &["run", "--quiet", "a", "--", "true"]));
     assert!(exit == Some(0) && text.matches("the certificate of this client expires at 2").count() == 1, "{text}");
 }
 
@@ -232,21 +235,23 @@ fn any_certificate_is_packed_into_a_line_and_no_flag_accepts_a_private_key() {
     let dir = cluster.dir.path();
     let read = |name| fs::read_to_string(dir.join(name)).expect("read");
     fs::write(dir.join("with-key.pem"), read("member.key") + &read("ca.pem")).expect("written");
-    let pack = |flag| said(configured(dir, &["credentials", flag]).current_dir(dir));
+    let pack = |flag| status_and_output(configured(dir, &["credentials", flag]).current_dir(dir));
     let (_, line) = pack("--tls-ca=with-key.pem");
     assert_eq!(line.parse::<wire::credentials::Credentials>().expect("a line").authority, read("ca.pem"));
     let run = ["run", "a", "--", "true"];
-    assert_eq!(said(lockctl("", &run).env("LOCK_CREDENTIALS", &line)), (Some(0), String::new()));
+    assert_eq!(status_and_output(lockctl("", &run).env("LOCK_CREDENTIALS", &line)), (Some(0), String::new()));
     for command in [&run[..], &["release", "--pid", "1", "a"]] {
-        let (exit, text) = said(&mut lockctl("", &[&["--credentials", &line], command].concat()));
+        let (exit, text) = status_and_output(&mut lockctl("", &[&["--credentials", &line], command].concat()));
         assert!(exit == Some(2) && text.contains("LOCK_CREDENTIALS") && !text.contains(&line[10..30]), "{text}");
     }
-    let (exit, text) = said(&mut lockctl("", &["--credentials", "LOCK_CREDENTIALS=plc1_SECRET", "status"]));
+    let (exit, text) =
+        status_and_output(&mut lockctl("", &["--credentials", "LOCK_CREDENTIALS=plc1_SECRET", "status"]));
     assert!(exit == Some(2) && text.contains("must be a path") && !text.contains("SECRET"), "{text}");
     let key = read("member.key");
     let secret = key.lines().nth(1).expect("a line of base64");
     for flag in ["--credentials", "--tls-key", "--tls-cert", "--tls-ca", "--config"] {
-        let (exit, text) = said(&mut configured(dir, &[&[format!("{flag}={key}").as_str()], &run[..]].concat()));
+        let (exit, text) =
+            status_and_output(&mut configured(dir, &[&[format!("{flag}={key}").as_str()], &run[..]].concat()));
         assert!(exit == Some(2) && !text.contains(secret), "{flag}: {text}");
     }
     let (exit, text) = pack("--tls-key=member.key");

@@ -27,7 +27,7 @@ pub(crate) fn shell(server: &Server, script: &str, status: i32) -> String {
 }
 
 #[test]
-fn the_steps_of_the_guide_pass_a_lock_with_rising_tokens() {
+fn the_guides_steps_transfer_a_lock_with_rising_tokens() {
     let (server, _client) = Server::serving();
     shell(&server, "for s in migrate deploy check; do printf '#!/bin/sh\\necho $LOCK_TOKEN' > $s.sh; done", 0);
     let steps = test_cluster::manual::samples("docs/guides/background-jobs.md", "sh").concat();

@@ -24,7 +24,7 @@ pub(crate) fn event(lines: &Lines) -> Value {
 }
 
 #[test]
-fn a_watch_reports_that_the_cluster_is_silent_and_that_it_answers_again() {
+fn a_watch_reports_when_the_cluster_stops_responding_and_when_it_is_back() {
     let server = Server::start();
     let (_json, events) = watch(&server, &["--json"]);
     let (_text, lines) = watch(&server, &[]);

@@ -8,9 +8,9 @@
 //! damaged if only an older record is left.
 
 use crate::core::layout::{
-    CONTROL_BYTES, COUNT_END, Layout, checksum, id_at, is_possible_position, put, u32_at, u64_at,
+    CONTROL_BYTES, COUNTER_LIMIT, Layout, checksum, id_at, is_plausible_position, put, u32_at, u64_at,
 };
-use crate::core::snapshot::Stored;
+use crate::core::snapshot::StoredSnapshot;
 use crate::medium::{Medium, write_over};
 use crate::{Error, Part};
 
@@ -86,7 +86,7 @@ pub(crate) struct Record {
     pub(crate) boot_id: [u8; 16],
     pub(crate) flushes_proofs: bool,
     /// The snapshot in each area. The higher generation is the newer one.
-    pub(crate) snapshots: [Option<Stored>; 2],
+    pub(crate) snapshots: [Option<StoredSnapshot>; 2],
     /// For each area's snapshot, the position where log replay can start because the snapshot covers all earlier ops.
     /// The frames there are still verified.
     pub(crate) starts: [Head; 2],
@@ -114,7 +114,7 @@ impl Record {
         put_words(into, 88, &[self.durable_position, self.durable_op, self.lost.0, self.lost.1]);
         put(into, 120, &self.boot_id);
         for (index, stored) in self.snapshots.iter().enumerate() {
-            put(into, 136 + 48 * index, &Stored::encode(stored.as_ref()));
+            put(into, 136 + 48 * index, &StoredSnapshot::encode(stored.as_ref()));
         }
         self.starts[0].encode(into, 232);
         self.starts[1].encode(into, 264);
@@ -146,22 +146,22 @@ impl Record {
             lost: (u64_at(bytes, 104), u64_at(bytes, 112)),
             boot_id: id_at(bytes, 120),
             flushes_proofs: flags & FLUSHES_PROOFS != 0,
-            snapshots: [Stored::decode(&bytes[136..184]), Stored::decode(&bytes[184..232])],
+            snapshots: [StoredSnapshot::decode(&bytes[136..184]), StoredSnapshot::decode(&bytes[184..232])],
             starts: [Head::decode(bytes, 232), Head::decode(bytes, 264)],
             bridges: decode_bridges(bytes),
             blob: if flags & HAS_BLOB != 0 { Some(bytes[HEADER..].to_vec()) } else { None },
         };
-        if record.has_possible_numbers() { Some(record) } else { None }
+        if record.has_plausible_numbers() { Some(record) } else { None }
     }
 
     /// Whether a store could have written these positions, ops and counters. A forged record can have a valid checksum,
     /// and later arithmetic on its numbers must not overflow.
-    fn has_possible_numbers(&self) -> bool {
+    fn has_plausible_numbers(&self) -> bool {
         let [start_a, start_b] = self.starts;
         let positions =
             [self.opening_position, self.durable_position, self.head.position, start_a.position, start_b.position];
         let bridge_ends = self.bridges.iter().flat_map(|bridge| [bridge.from, bridge.to]);
-        if !positions.into_iter().chain(bridge_ends).all(is_possible_position) {
+        if !positions.into_iter().chain(bridge_ends).all(is_plausible_position) {
             return false;
         }
 
@@ -172,11 +172,11 @@ impl Record {
         }
 
         for snapshot in self.snapshots.iter().flatten() {
-            if snapshot.meta.op == u64::MAX || snapshot.generation >= COUNT_END {
+            if snapshot.meta.op == u64::MAX || snapshot.generation >= COUNTER_LIMIT {
                 return false;
             }
         }
-        self.sequence < COUNT_END
+        self.sequence < COUNTER_LIMIT
     }
 
     /// Index of the area with the newest snapshot.
@@ -235,7 +235,12 @@ impl Record {
     }
 
     /// Whether both copies of the record with this sequence number are intact.
-    pub(crate) fn is_whole(medium: &impl Medium, layout: &Layout, salt: u64, sequence: u64) -> Result<bool, Error> {
+    pub(crate) fn are_both_copies_intact(
+        medium: &impl Medium,
+        layout: &Layout,
+        salt: u64,
+        sequence: u64,
+    ) -> Result<bool, Error> {
         for at in layout.controls[(sequence & 1) as usize] {
             match Record::read_copy(medium, salt, at) {
                 Ok(Some(copy)) if copy.sequence == sequence => {}

@@ -182,7 +182,7 @@ pub enum Error {
 
 impl Error {
     /// Whether the error was caused only by a full file system.
-    pub fn is_for_want_of_room(&self) -> bool {
+    pub fn is_out_of_space(&self) -> bool {
         match self {
             Error::NoRoom { .. } | Error::NoSpace { .. } => true,
             Error::Io { source, .. } => is_full(source),

@@ -7,8 +7,8 @@
 //! other is always intact.
 
 use crate::Error;
-use crate::core::layout::{Layout, checksum, is_possible_position, put, u32_at, u64_at};
-use crate::medium::{Medium, read_whole, write_over};
+use crate::core::layout::{Layout, checksum, is_plausible_position, put, u32_at, u64_at};
+use crate::medium::{Medium, try_read_range, write_over};
 
 const BYTES: usize = 64;
 /// Distinguishes a flush proof from a frame header, whose checksum has the same offset and length.
@@ -39,7 +39,7 @@ impl FlushProofs {
         let mut found = [None; 2];
         for (proof, at) in found.iter_mut().zip(layout.flush_proofs) {
             let mut bytes = [0; BYTES];
-            let is_read = read_whole(medium, at, &mut bytes).map_err(Error::io("reading the flush mark"))?;
+            let is_read = try_read_range(medium, at, &mut bytes).map_err(Error::io("reading the flush mark"))?;
             if is_read {
                 *proof = FlushProof::decode(salt, &bytes);
             }
@@ -81,7 +81,8 @@ impl FlushProof {
             control_sequence: u64_at(bytes, 32),
             reach: u64_at(bytes, 40),
         };
-        let has_possible_positions = is_possible_position(proof.durable_position) && is_possible_position(proof.reach);
+        let has_possible_positions =
+            is_plausible_position(proof.durable_position) && is_plausible_position(proof.reach);
         if has_possible_positions && proof.durable_op < u64::MAX { Some(proof) } else { None }
     }
 

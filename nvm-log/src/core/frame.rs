@@ -110,12 +110,12 @@ impl Header {
             view: u64_at(bytes, 48),
             previous_view: u64_at(bytes, 56),
         };
-        header.is_possible(geometry).then_some(header)
+        header.is_plausible(geometry).then_some(header)
     }
 
     /// Whether the writer could have produced this header. A forged header can have a valid checksum, and must not
     /// cause an overflow or a read beyond the log buffer.
-    fn is_possible(&self, geometry: Geometry) -> bool {
+    fn is_plausible(&self, geometry: Geometry) -> bool {
         let ops_overflow = self.first_op.checked_add(u64::from(self.count)).is_none();
         let position_overflows = self.position.checked_add(geometry.log_bytes).is_none();
         if ops_overflow || position_overflows {

@@ -51,7 +51,7 @@ pub(crate) const LOG_MAX_BYTES: u64 = 64 << 30;
 /// Maximum frame size in bytes, whatever the buffer size. It bounds the memory needed to read a frame.
 pub(crate) const FRAME_MAX: u64 = 64 << 20;
 /// Upper bound on every counter and position, so that adding them cannot overflow.
-pub(crate) const COUNT_END: u64 = 1 << 62;
+pub(crate) const COUNTER_LIMIT: u64 = 1 << 62;
 
 const _: () = assert!(NARROW.has_room_for_controls() && WIDE.has_room_for_controls());
 const _: () = assert!(LOG_MAX_BYTES / LINE <= u32::MAX as u64);
@@ -84,7 +84,7 @@ pub(crate) struct Geometry {
 
 impl Geometry {
     /// Offset and size of the log buffer that the options describe.
-    pub(crate) fn of_options(options: &Options, page_bytes: u64) -> Result<Geometry, Error> {
+    pub(crate) fn from_options(options: &Options, page_bytes: u64) -> Result<Geometry, Error> {
         Geometry::for_log(Layout::for_pages(page_bytes), options.ring_bytes)
             .ok_or(Error::RingSize { bytes: options.ring_bytes })
     }
@@ -120,17 +120,17 @@ impl Geometry {
 }
 
 /// Whether a log could have reached this position.
-pub(crate) fn is_possible_position(position: u64) -> bool {
-    position < COUNT_END && position.is_multiple_of(LINE)
+pub(crate) fn is_plausible_position(position: u64) -> bool {
+    position < COUNTER_LIMIT && position.is_multiple_of(LINE)
 }
 
 /// A checksum that includes the store's random salt, so that data from another store fails to verify.
 pub(crate) fn checksum(salt: u64, bytes: &[u8]) -> u32 {
-    checksum_on((salt ^ (salt >> 32)) as u32, bytes)
+    extend_checksum((salt ^ (salt >> 32)) as u32, bytes)
 }
 
 /// Continues a checksum with more bytes.
-pub(crate) fn checksum_on(sum: u32, bytes: &[u8]) -> u32 {
+pub(crate) fn extend_checksum(sum: u32, bytes: &[u8]) -> u32 {
     crc32c::crc32c_append(sum, bytes)
 }
 

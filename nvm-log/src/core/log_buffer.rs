@@ -27,10 +27,10 @@ const STAGED_MAX_BYTES: usize = 1 << 20;
 const RESERVE_BYTES: u64 = 4 * LINE;
 /// Maximum number of bytes of frames that share one index entry. With one entry per small frame, an entry could be as
 /// large as its frame, and its cache miss would delay the fence that makes the frame durable.
-const STRETCH_MAX_BYTES: u64 = 4096;
+const ENTRY_MAX_BYTES: u64 = 4096;
 /// For a small log buffer, the limit is the buffer size divided by this number. Up to that much space can remain in use
 /// after all its ops have been released.
-const STRETCH_PART: u64 = 64;
+const ENTRY_SIZE_DIVISOR: u64 = 64;
 
 /// A run of consecutive frames between head and tail. The head moves past all of them at once.
 #[derive(Clone, Copy, Debug)]
@@ -202,7 +202,7 @@ impl LogBuffer {
     }
 
     /// Whether a frame can follow the last one of this log.
-    pub(crate) fn continues(&self, header: &Header) -> bool {
+    pub(crate) fn can_accept(&self, header: &Header) -> bool {
         match header.class {
             Class::Padding => true,
             Class::Batch => header.first_op == self.last.1 + 1,
@@ -248,10 +248,10 @@ impl LogBuffer {
     }
 
     /// Adds a frame's entry to the index, merging it into the last entry if the two are adjacent and small. See
-    /// [`STRETCH_MAX_BYTES`].
+    /// [`ENTRY_MAX_BYTES`].
     #[inline]
     fn add_to_index(&mut self, entry: Entry) {
-        let merged_max_bytes = (self.geometry.log_bytes / STRETCH_PART).min(STRETCH_MAX_BYTES);
+        let merged_max_bytes = (self.geometry.log_bytes / ENTRY_SIZE_DIVISOR).min(ENTRY_MAX_BYTES);
         if let Some(last) = self.entries.back_mut()
             && last.end == entry.position
             && last.position >= self.skipped_end
@@ -307,7 +307,7 @@ impl LogBuffer {
             let previous_op = frame.previous.1;
             return Err(Error::NotContiguous { first_op, count, previous_op, last_op });
         }
-        let need_bytes = self.need_at(self.tail, frame)?;
+        let need_bytes = self.bytes_needed_at(self.tail, frame)?;
         if need_bytes > self.free_bytes() {
             return Err(Error::Full { need_bytes, free_bytes: self.free_bytes() });
         }
@@ -315,7 +315,7 @@ impl LogBuffer {
     }
 
     /// Bytes that a batch needs at a position, with padding at the end of the buffer.
-    pub(crate) fn need_at(&self, position: u64, frame: &Frame) -> Result<u64, Error> {
+    pub(crate) fn bytes_needed_at(&self, position: u64, frame: &Frame) -> Result<u64, Error> {
         let length = length_of(frame.body.len());
         let limit_bytes = self.geometry.frame_max() - LINE;
         if length > self.geometry.frame_max() {
@@ -388,7 +388,7 @@ impl LogBuffer {
         // The staged bytes must be contiguous on the medium, so they cannot continue beyond the end
         // of the buffer.
         let at_end = self.geometry.bytes_to_end(self.tail) == self.geometry.log_bytes;
-        if at_end || self.staged.len() >= STAGED_MAX_BYTES { self.write_rest(medium) } else { Ok(()) }
+        if at_end || self.staged.len() >= STAGED_MAX_BYTES { self.write_staged_at_tail(medium) } else { Ok(()) }
     }
 
     /// Writes the staged bytes at a position. Until the next flush, they may or may not survive a crash.
@@ -399,7 +399,7 @@ impl LogBuffer {
     }
 
     /// Writes the staged frames, which are the last ones before the tail.
-    fn write_rest(&mut self, medium: &mut impl Medium) -> Result<(), Error> {
+    fn write_staged_at_tail(&mut self, medium: &mut impl Medium) -> Result<(), Error> {
         match self.staged.len() as u64 {
             0 => Ok(()),
             staged_bytes => self.write_out(medium, self.tail - staged_bytes),
@@ -413,7 +413,7 @@ impl LogBuffer {
 
     /// Writes all frames and makes them durable.
     pub(crate) fn flush(&mut self, medium: &mut impl Medium) -> Result<(), Error> {
-        self.write_rest(medium)?;
+        self.write_staged_at_tail(medium)?;
         if self.is_dirty() {
             medium.flush().map_err(Error::io("flushing the log"))?;
         }
@@ -456,7 +456,7 @@ impl LogBuffer {
 
     /// Removes all frames from a position onwards, keeping the ops up to `keep`. The next frame is appended at the
     /// tail, but is chained to the last frame before the position. Returns the bridge to that next frame.
-    pub(crate) fn lead_around(&mut self, position: u64, keep: u64) -> Bridge {
+    pub(crate) fn bridge_to_tail(&mut self, position: u64, keep: u64) -> Bridge {
         while self.entries.back().is_some_and(|entry| entry.position >= position) {
             self.entries.pop_back();
         }
@@ -499,7 +499,7 @@ impl LogBuffer {
     }
 
     /// The last op that is neither contained nor dropped by any frame from this position onwards.
-    pub(crate) fn lowest_from(&self, position: u64) -> u64 {
+    pub(crate) fn last_op_unaffected_from(&self, position: u64) -> u64 {
         let index = self.entries.partition_point(|entry| entry.position < position);
         let before = index.checked_sub(1).and_then(|index| self.entries.get(index));
         let before = before.map_or(self.head.op, |before| before.after.1);
@@ -507,7 +507,7 @@ impl LogBuffer {
     }
 
     /// Frees the space before the head, now that the control record with that head is durable.
-    pub(crate) fn head_is_durable(&mut self) {
+    pub(crate) fn free_space_before_head(&mut self) {
         self.durable_head = self.head.position;
     }
 }

@@ -34,7 +34,7 @@ use crate::core::control::{BRIDGES_MAX, Bridge, Head, Record};
 use crate::core::flush_proof::FlushProofs;
 use crate::core::frame::{Class, Header};
 use crate::core::log_buffer::LogBuffer;
-use crate::core::scanner::{Link, Scanner, Signs};
+use crate::core::scanner::{Link, Scanner, TailEvidence};
 use crate::medium::Medium;
 use crate::{Error, Frame, Identity, SkippedFrames};
 
@@ -113,7 +113,7 @@ pub struct StoreContents {
 pub(crate) struct Scan {
     pub(crate) log: LogBuffer,
     pub(crate) frames: Vec<Frame>,
-    pub(crate) ending: Ending,
+    pub(crate) ending: LogEnd,
     pub(crate) scanned_frames: u64,
     pub(crate) scanned_bytes: u64,
     /// From this position to the tail, nothing proves that the frames are durable.
@@ -127,7 +127,7 @@ pub(crate) struct Scan {
 
 /// What follows the last frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Ending {
+pub(crate) enum LogEnd {
     Clean,
     Torn(u64),
     Uncertain(u64),
@@ -143,7 +143,7 @@ struct DurableEnd {
 }
 
 /// The state of the reader.
-struct Reading<'a, M> {
+struct LogReader<'a, M> {
     scanner: Scanner<'a, M>,
     /// The log up to the first damage that lost an op.
     log: LogBuffer,
@@ -180,21 +180,22 @@ pub(crate) fn scan<M: Medium>(
     let scanned_frames = 0;
     let scanned_bytes = 0;
     let resume = [None; 2];
-    let reading = Reading { scanner, log, opening: 0, frames, bridges, scanned_frames, scanned_bytes, proven, resume };
+    let reading =
+        LogReader { scanner, log, opening: 0, frames, bridges, scanned_frames, scanned_bytes, proven, resume };
     reading.read(known, proofs.reach(), record)
 }
 
-impl<M: Medium> Reading<'_, M> {
+impl<M: Medium> LogReader<'_, M> {
     /// Reads the whole log and classifies its end. `known` comes from the control record or a flush proof.
     fn read(mut self, known: DurableEnd, reach: u64, record: &Record) -> Result<Scan, Error> {
         loop {
-            self.follow()?;
+            self.follow_chain()?;
             let tail = self.log.tail();
-            let signs = self.scanner.signs(tail, reach)?;
+            let signs = self.scanner.find_tail_evidence(tail, reach)?;
             let durable = known.position.max(signs.durable).min(self.scanner.end());
             if durable <= tail {
-                let ending = ending(tail, &signs, record.flushes_proofs);
-                return Ok(self.done(ending));
+                let ending = classify_end(tail, &signs, record.flushes_proofs);
+                return Ok(self.into_scan(ending));
             }
 
             // The chain ends before the durable end, so the next frame is damaged.
@@ -203,9 +204,9 @@ impl<M: Medium> Reading<'_, M> {
                 && has_room_for_bridge
             {
                 self.proven = self.proven.max(durable);
-                self.cross(link)?;
+                self.bridge_damage(link)?;
             } else {
-                let next = self.scanner.next_whole(tail, durable, self.opening)?;
+                let next = self.scanner.next_intact_frame(tail, durable, self.opening)?;
                 return self.read_beyond_damage(next, durable, known, &signs, record.covered().1);
             }
         }
@@ -215,8 +216,8 @@ impl<M: Medium> Reading<'_, M> {
     /// that op and the batch had been dropped when the batch was appended.
     fn find_bridge_target(&mut self, durable: u64) -> Result<Option<Link>, Error> {
         let mut at = self.log.tail();
-        while let Some(link) = self.scanner.next_whole(at, durable, self.opening)? {
-            if self.follows_on(link)?.is_some() {
+        while let Some(link) = self.scanner.next_intact_frame(at, durable, self.opening)? {
+            if self.preceding_op(link)?.is_some() {
                 return Ok(Some(link));
             }
             at = link.position;
@@ -225,14 +226,14 @@ impl<M: Medium> Reading<'_, M> {
     }
 
     /// Follows the chain until there is no next frame.
-    fn follow(&mut self) -> Result<(), Error> {
+    fn follow_chain(&mut self) -> Result<(), Error> {
         loop {
             while let Some(bridge) = self.scanner.bridge_at(self.log.tail()) {
                 self.jump(Link { position: bridge.to, previous: bridge.previous, opening: self.opening })?;
             }
             let link = Link { position: self.log.tail(), previous: self.log.previous(), opening: self.opening };
             let Some((header, sum, body)) = self.scanner.next(link)? else { return Ok(()) };
-            if !self.log.continues(&header) {
+            if !self.log.can_accept(&header) {
                 return Ok(());
             }
             apply(&mut self.frames, &header, body);
@@ -250,7 +251,7 @@ impl<M: Medium> Reading<'_, M> {
 
     /// If the frame at `link` is a batch that follows an op in this log, returns that op. Its view must match the one
     /// recorded in the batch.
-    fn follows_on(&mut self, link: Link) -> Result<Option<u64>, Error> {
+    fn preceding_op(&mut self, link: Link) -> Result<Option<u64>, Error> {
         let Some((header, _, _)) = self.scanner.next(link)? else { return Ok(None) };
         let before = (header.previous_view, header.first_op.saturating_sub(1));
         let is_here = header.class == Class::Batch && self.log.viewstamp_at(before.1) == Some(before);
@@ -258,7 +259,7 @@ impl<M: Medium> Reading<'_, M> {
     }
 
     /// Continues after damage that lost no op, and adds a bridge.
-    fn cross(&mut self, link: Link) -> Result<(), Error> {
+    fn bridge_damage(&mut self, link: Link) -> Result<(), Error> {
         self.bridges.push(Bridge { from: self.log.tail(), to: link.position, previous: link.previous });
         self.jump(link)
     }
@@ -266,7 +267,7 @@ impl<M: Medium> Reading<'_, M> {
     /// Resumes after damage. The damaged frame may have been a truncation, in which case the first batch after it shows
     /// which ops were dropped. The bridge does not record them, so they are dropped again on every opening.
     fn jump(&mut self, link: Link) -> Result<(), Error> {
-        if let Some(last_op) = self.follows_on(link)? {
+        if let Some(last_op) = self.preceding_op(link)? {
             cut(&mut self.frames, last_op);
             self.log.cut(last_op);
         }
@@ -283,7 +284,7 @@ impl<M: Medium> Reading<'_, M> {
         mut next: Option<Link>,
         durable: u64,
         known: DurableEnd,
-        signs: &Signs,
+        signs: &TailEvidence,
         covered_op: u64,
     ) -> Result<Scan, Error> {
         let mut beyond = BeyondDamage {
@@ -300,19 +301,19 @@ impl<M: Medium> Reading<'_, M> {
             let chain_end = self.follow_beyond_damage(link, &mut beyond, covered_op)?;
             beyond.is_after_gap |= chain_end < durable;
             end = chain_end.max(end);
-            next = self.scanner.next_whole(end, durable, self.opening)?;
+            next = self.scanner.next_intact_frame(end, durable, self.opening)?;
         }
 
         // No batch follows the last gap to show which ops it contained.
         if beyond.is_after_gap {
             let op_at_durable_end = if known.position == durable { Some(known.op) } else { None };
-            beyond.lose_end(op_at_durable_end, known.op.max(signs.last_op), &mut self.frames);
+            beyond.add_missing_tail_ops(op_at_durable_end, known.op.max(signs.last_op), &mut self.frames);
         }
 
         self.log.stop_at(end.max(durable));
         self.proven = self.log.tail();
-        let ending = Ending::Corrupt(beyond.missing_or_last(), beyond.last_op);
-        Ok(self.done(ending))
+        let ending = LogEnd::Corrupt(beyond.missing_or_last(), beyond.last_op);
+        Ok(self.into_scan(ending))
     }
 
     /// Reads one chain of intact frames after damage that lost ops, and returns the position where the chain ends.
@@ -350,7 +351,7 @@ impl<M: Medium> Reading<'_, M> {
         Ok(link.position)
     }
 
-    fn done(self, ending: Ending) -> Scan {
+    fn into_scan(self, ending: LogEnd) -> Scan {
         let proven = self.proven.min(self.log.tail());
         Scan {
             log: self.log,
@@ -443,7 +444,7 @@ impl BeyondDamage {
 
     /// Adds the missing ops at the end of the log, where no intact frame is left. `at_end` is the last op at the
     /// durable end, if known. Otherwise, that op is at most `highest_op`.
-    fn lose_end(&mut self, at_end: Option<u64>, highest_op: u64, frames: &mut Vec<Frame>) {
+    fn add_missing_tail_ops(&mut self, at_end: Option<u64>, highest_op: u64, frames: &mut Vec<Frame>) {
         let end = at_end.unwrap_or(highest_op);
         if end > self.last_op {
             self.missing.push(self.last_op + 1..=end);
@@ -481,11 +482,11 @@ fn view_at(frames: &[Frame], floor: (u64, u64), op: u64) -> Option<u64> {
 
 /// Classifies the end of a log that contains every frame known to be durable. If flush proofs are flushed immediately,
 /// a tail without a proof was never reported as durable, so it is never uncertain.
-fn ending(tail: u64, signs: &Signs, flushes_proofs: bool) -> Ending {
+fn classify_end(tail: u64, signs: &TailEvidence, flushes_proofs: bool) -> LogEnd {
     match signs.end - tail {
-        0 => Ending::Clean,
-        dropped if signs.has_later && !flushes_proofs => Ending::Uncertain(dropped),
-        dropped => Ending::Torn(dropped),
+        0 => LogEnd::Clean,
+        dropped if signs.has_later && !flushes_proofs => LogEnd::Uncertain(dropped),
+        dropped => LogEnd::Torn(dropped),
     }
 }
 

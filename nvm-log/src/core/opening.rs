@@ -11,7 +11,7 @@ use crate::core::control::{Head, Record};
 use crate::core::flush_proof::FlushProofs;
 use crate::core::layout::Layout;
 use crate::core::log_buffer::LogBuffer;
-use crate::core::log_reader::{self, Ending, Outcome, Scan, SnapshotMeta, StoreContents};
+use crate::core::log_reader::{self, LogEnd, Outcome, Scan, SnapshotMeta, StoreContents};
 use crate::core::repair::Damage;
 use crate::core::scanner;
 use crate::core::snapshot;
@@ -48,7 +48,7 @@ impl<M: Medium> Store<M> {
             return Err(Error::Damaged { part: Part::Control, detail: "the newest record is missing" });
         }
         // The record may not be durable yet, but it must be before the next record overwrites the other slot. Rewriting
-        // it also makes up for an earlier failed flush (see `write_again`).
+        // it also makes up for an earlier failed flush (see `rewrite_range`).
         record.write(&mut media.store, geometry.layout, salt, &mut Vec::new())?;
 
         let snapshot = read_snapshot(&media, salt, &mut record)?;
@@ -59,7 +59,7 @@ impl<M: Medium> Store<M> {
         let Scan { log, mut frames, ending, scanned_frames, scanned_bytes, proven, bridges, .. } = scan;
         let left_behind_op = (log.head() != record.head).then_some(log.head().op);
         let was_fresh = is_fresh(&record, &log, &ending);
-        scanner::write_again(&mut media.store, geometry, proven, log.tail())?;
+        scanner::rewrite_range(&mut media.store, geometry, proven, log.tail())?;
         media.store.flush().map_err(Error::io("flushing the log"))?;
 
         let outcome = outcome(&ending, record.lost, was_fresh);
@@ -174,7 +174,7 @@ fn scan_from_head<M: Medium>(
 }
 
 fn is_corrupt(scan: &Scan) -> bool {
-    matches!(scan.ending, Ending::Corrupt(..))
+    matches!(scan.ending, LogEnd::Corrupt(..))
 }
 
 /// Whether the log has a different view for the newest snapshot's last op, which means that it does not continue that
@@ -191,8 +191,8 @@ fn start_after_snapshot(record: &Record, superblock: &Superblock) -> Option<Head
     (1..=superblock.geometry.log_bytes).contains(&beyond_head).then_some(start)
 }
 
-fn is_fresh(record: &Record, log: &LogBuffer, ending: &Ending) -> bool {
-    let unused = record.head.position == 0 && log.tail() == 0 && *ending == Ending::Clean;
+fn is_fresh(record: &Record, log: &LogBuffer, ending: &LogEnd) -> bool {
+    let unused = record.head.position == 0 && log.tail() == 0 && *ending == LogEnd::Clean;
     unused && record.blob.is_none() && record.snapshots == [None, None] && record.lost == (0, 0)
 }
 
@@ -220,12 +220,12 @@ fn read_snapshot<M: Medium>(
 }
 
 /// The outcome to report. Damage is reported on every opening until it is repaired.
-fn outcome(ending: &Ending, lost: (u64, u64), was_fresh: bool) -> Outcome {
+fn outcome(ending: &LogEnd, lost: (u64, u64), was_fresh: bool) -> Outcome {
     let mut ranges: Vec<RangeInclusive<u64>> = Vec::new();
     if lost != (0, 0) {
         ranges.push(lost.0..=lost.1);
     }
-    if let Ending::Corrupt(missing_in_log, _) = ending {
+    if let LogEnd::Corrupt(missing_in_log, _) = ending {
         ranges.extend_from_slice(missing_in_log);
     }
     if !ranges.is_empty() {
@@ -233,9 +233,9 @@ fn outcome(ending: &Ending, lost: (u64, u64), was_fresh: bool) -> Outcome {
     }
 
     match *ending {
-        Ending::Torn(dropped_bytes) => Outcome::Torn { dropped_bytes },
-        Ending::Uncertain(dropped_bytes) => Outcome::Uncertain { dropped_bytes },
-        Ending::Clean | Ending::Corrupt(..) if was_fresh => Outcome::Fresh,
-        Ending::Clean | Ending::Corrupt(..) => Outcome::Clean,
+        LogEnd::Torn(dropped_bytes) => Outcome::Torn { dropped_bytes },
+        LogEnd::Uncertain(dropped_bytes) => Outcome::Uncertain { dropped_bytes },
+        LogEnd::Clean | LogEnd::Corrupt(..) if was_fresh => Outcome::Fresh,
+        LogEnd::Clean | LogEnd::Corrupt(..) => Outcome::Clean,
     }
 }

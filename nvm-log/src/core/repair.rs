@@ -6,7 +6,7 @@
 
 use crate::core::control::BRIDGES_MAX;
 use crate::core::layout::LINE;
-use crate::core::log_reader::Ending;
+use crate::core::log_reader::LogEnd;
 use crate::medium::Medium;
 use crate::{Error, Frame, Store};
 
@@ -23,8 +23,8 @@ pub(crate) struct Damage {
 }
 
 impl Damage {
-    pub(crate) fn found(ending: &Ending) -> Option<Damage> {
-        let Ending::Corrupt(ranges, last_op) = ending else { return None };
+    pub(crate) fn found(ending: &LogEnd) -> Option<Damage> {
+        let LogEnd::Corrupt(ranges, last_op) = ending else { return None };
         let first_op = ranges.first().map(|range| *range.start())?;
         Some(Damage { first_op, last_op: *last_op, position: None })
     }
@@ -46,10 +46,10 @@ impl<M: Medium> Store<M> {
     pub fn repair(&mut self, suffix: &[Frame]) -> Result<(), Error> {
         self.check()?;
         let (damage, keep, need_bytes) = self.check_repair(suffix)?;
-        self.reach_for(need_bytes)?;
+        self.ensure_reach(need_bytes)?;
 
         let position = damage.position.unwrap_or(self.log.tail());
-        let bridge = self.log.lead_around(position, keep);
+        let bridge = self.log.bridge_to_tail(position, keep);
         let appended = self.append_repair(keep, suffix);
         self.poison_on_io(appended)?;
 
@@ -100,7 +100,7 @@ impl<M: Medium> Store<M> {
     fn current_damage(&self) -> Option<Damage> {
         let mut damage = self.damage?;
         if let Some(position) = damage.position {
-            damage.first_op = damage.first_op.min(self.log.lowest_from(position) + 1);
+            damage.first_op = damage.first_op.min(self.log.last_op_unaffected_from(position) + 1);
         }
         Some(damage)
     }
@@ -116,7 +116,7 @@ impl<M: Medium> Store<M> {
             if !has_valid_count || previous != last || first_op != last.1 + 1 {
                 return Err(Error::NotContiguous { first_op, count, previous_op: previous.1, last_op: last.1 });
             }
-            tail += self.log.need_at(tail, frame)?;
+            tail += self.log.bytes_needed_at(tail, frame)?;
             last = (frame.view, frame.last_op());
         }
         Ok(tail - self.log.tail())

@@ -9,7 +9,7 @@ use crate::Error;
 use crate::core::control::{Bridge, Record};
 use crate::core::frame::{Class, HEADER, Header};
 use crate::core::layout::{Geometry, LINE, checksum, u32_at, u64_at};
-use crate::medium::{Medium, read_whole, read_with_gaps, write_over};
+use crate::medium::{Medium, read_with_gaps, try_read_range, write_over};
 
 /// Number of bytes read at a time, small enough to fit in the CPU cache.
 const WINDOW_BYTES: u64 = 256 << 10;
@@ -57,11 +57,11 @@ impl Stretch {
 }
 
 /// An intact frame: its header, the header's checksum and the body.
-pub(crate) type Whole<'b> = (Header, u32, &'b [u8]);
+pub(crate) type IntactFrame<'b> = (Header, u32, &'b [u8]);
 
 /// Signs of frames after the end of the chain: intact frame headers, and damaged or unreadable bytes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Signs {
+pub(crate) struct TailEvidence {
     /// Position up to which such headers or bytes were found, or the end of the chain if there are none.
     pub(crate) end: u64,
     /// Whether more than one frame was written after the chain, as shown by an intact header further on or an
@@ -97,10 +97,10 @@ impl<'a, M: Medium> Scanner<'a, M> {
         let sum = u32_at(bytes, 0);
         let Some(header) = Header::decode(salt, geometry, bytes) else { return Ok(None) };
         let fits = header.length() <= geometry.bytes_to_end(position) && position + header.length() <= self.end();
-        Ok((self.opening_counts(&header) && fits).then_some((header, sum)))
+        Ok((self.has_valid_opening(&header) && fits).then_some((header, sum)))
     }
 
-    fn opening_counts(&self, header: &Header) -> bool {
+    fn has_valid_opening(&self, header: &Header) -> bool {
         if header.position >= self.record.opening_position {
             header.opening == self.record.opening
         } else {
@@ -109,7 +109,7 @@ impl<'a, M: Medium> Scanner<'a, M> {
     }
 
     /// The next frame of a chain, if it is intact.
-    pub(crate) fn next(&mut self, link: Link) -> Result<Option<Whole<'_>>, Error> {
+    pub(crate) fn next(&mut self, link: Link) -> Result<Option<IntactFrame<'_>>, Error> {
         if link.position >= self.end() {
             return Ok(None);
         }
@@ -131,7 +131,7 @@ impl<'a, M: Medium> Scanner<'a, M> {
     }
 
     /// The first intact frame between two positions that has this opening number or a later one.
-    pub(crate) fn next_whole(&mut self, after: u64, before: u64, opening: u32) -> Result<Option<Link>, Error> {
+    pub(crate) fn next_intact_frame(&mut self, after: u64, before: u64, opening: u32) -> Result<Option<Link>, Error> {
         let mut position = after + LINE;
         while position < before.min(self.end()) {
             if let Some((header, sum)) = self.header(position)?
@@ -145,7 +145,7 @@ impl<'a, M: Medium> Scanner<'a, M> {
         Ok(None)
     }
 
-    fn with_body(&mut self, header: Header, sum: u32) -> Result<Option<Whole<'_>>, Error> {
+    fn with_body(&mut self, header: Header, sum: u32) -> Result<Option<IntactFrame<'_>>, Error> {
         if header.class != Class::Batch {
             return Ok(Some((header, sum, &[])));
         }
@@ -157,8 +157,8 @@ impl<'a, M: Medium> Scanner<'a, M> {
 
     /// Looks for signs of more frames between `tail`, where a chain ends, and the last position that could have been
     /// written. The reader uses them to distinguish the end of the log from an interrupted write or damage.
-    pub(crate) fn signs(&mut self, tail: u64, reach: u64) -> Result<Signs, Error> {
-        let mut signs = Signs { end: tail, ..Signs::default() };
+    pub(crate) fn find_tail_evidence(&mut self, tail: u64, reach: u64) -> Result<TailEvidence, Error> {
+        let mut signs = TailEvidence { end: tail, ..TailEvidence::default() };
         let end = self.end().min(reach.max(tail + LINE));
         if tail >= end {
             // The log fills its whole buffer.
@@ -242,7 +242,7 @@ impl<'a, M: Medium> Window<'a, M> {
     /// Whether the medium can read a line. The buffer contains zeros in place of an unreadable line.
     fn is_readable(&self, position: u64) -> Result<bool, Error> {
         let mut line = [0; LINE as usize];
-        read_whole(self.medium, self.geometry.offset(position), &mut line).map_err(Error::io("reading the log"))
+        try_read_range(self.medium, self.geometry.offset(position), &mut line).map_err(Error::io("reading the log"))
     }
 
     /// Complete lines starting at a position: as many as are buffered, but at least one.
@@ -269,7 +269,7 @@ impl<'a, M: Medium> Window<'a, M> {
 /// Rewrites the bytes between two positions. After a failed flush, the kernel's copy can be newer than the disk but
 /// marked clean, and only a new write makes the next flush pick it up. The bytes were readable a moment ago, but if one
 /// is unreadable now, this fails rather than replacing it with zeros.
-pub(crate) fn write_again(medium: &mut impl Medium, geometry: Geometry, from: u64, to: u64) -> Result<(), Error> {
+pub(crate) fn rewrite_range(medium: &mut impl Medium, geometry: Geometry, from: u64, to: u64) -> Result<(), Error> {
     let mut position = from;
     let mut buffer = Vec::new();
     while position < to {

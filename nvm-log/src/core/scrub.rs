@@ -21,7 +21,7 @@ use crate::core::control::Record;
 use crate::core::flush_proof::FlushProofs;
 use crate::core::repair::Damage;
 use crate::core::scanner::{Link, Scanner, Stretch};
-use crate::core::snapshot::{self, Stored};
+use crate::core::snapshot::{self, StoredSnapshot};
 use crate::core::superblock::Superblock;
 use crate::medium::{Media, Medium};
 use crate::{Error, Store};
@@ -132,7 +132,7 @@ impl ScrubReport {
 #[derive(Clone, Copy, Debug)]
 enum Mismatch {
     Log { position: u64 },
-    Snapshot { area: usize, stored: Stored },
+    Snapshot { area: usize, stored: StoredSnapshot },
     Control { newest_sequence: u64 },
     FlushProof { sequence: u64 },
     Superblock { offset: u64 },
@@ -224,7 +224,7 @@ impl<M: Medium> Store<M> {
     fn begin_repair(&mut self, mismatch: Mismatch) -> Result<Finding, Error> {
         match mismatch {
             Mismatch::Log { position } => {
-                let first_op = self.log.lowest_from(position) + 1;
+                let first_op = self.log.last_op_unaffected_from(position) + 1;
                 let last_op = self.last_op().max(first_op);
                 // A repair replaces everything from the first damage onwards.
                 let position = Some(position);
@@ -328,7 +328,7 @@ impl Plan {
         let Some((area, stored)) = newest_snapshot(&self.record) else { return Ok(Cursor::NewRound) };
         let mut buffer = Vec::new();
         while report.bytes < budget_bytes {
-            if index > snapshot::chunks(stored.bytes) {
+            if index > snapshot::chunk_count(stored.bytes) {
                 return Ok(Cursor::NewRound);
             }
             let (bytes, is_whole) =
@@ -356,7 +356,7 @@ impl Plan {
         // Verify the previous record too, because the store could not be reopened if its entire slot became unreadable.
         let newest_sequence = self.record.sequence;
         for sequence in [newest_sequence, newest_sequence.saturating_sub(1)] {
-            if !Record::is_whole(medium, layout, salt, sequence)? {
+            if !Record::are_both_copies_intact(medium, layout, salt, sequence)? {
                 report.mismatches.push(Mismatch::Control { newest_sequence });
             }
         }
@@ -371,7 +371,7 @@ impl Plan {
 }
 
 /// The newest snapshot, and the index of its area.
-fn newest_snapshot(record: &Record) -> Option<(usize, Stored)> {
+fn newest_snapshot(record: &Record) -> Option<(usize, StoredSnapshot)> {
     let area = record.newest_snapshot()?;
     Some((area, record.snapshots[area]?))
 }

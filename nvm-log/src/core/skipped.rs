@@ -40,7 +40,7 @@ impl SkippedFrames {
     /// # Errors
     /// Fails on any I/O error other than an unreadable range.
     pub fn read(&self, medium: &impl Medium) -> Result<Vec<Frame>, Error> {
-        let mut frames = self.whole_frames(medium)?;
+        let mut frames = self.intact_frames(medium)?;
         cut(&mut frames, self.end.op);
 
         // A damaged frame may have been a truncation, so an intact frame before it may be stale. A frame is valid only
@@ -55,7 +55,7 @@ impl SkippedFrames {
     }
 
     /// All intact batches, minus the ops that later intact frames drop.
-    fn whole_frames(&self, medium: &impl Medium) -> Result<Vec<Frame>, Error> {
+    fn intact_frames(&self, medium: &impl Medium) -> Result<Vec<Frame>, Error> {
         let Superblock { salt, geometry, .. } = self.superblock;
         let head = self.record.head;
         let mut scanner = Scanner::new(medium, salt, geometry, &self.record, self.end.position);
@@ -69,7 +69,9 @@ impl SkippedFrames {
                 }
                 apply(&mut frames, &header, body);
                 link = Link { position: link.position + header.length(), previous: sum, opening: header.opening };
-            } else if let Some(after_damage) = scanner.next_whole(link.position, self.end.position, link.opening)? {
+            } else if let Some(after_damage) =
+                scanner.next_intact_frame(link.position, self.end.position, link.opening)?
+            {
                 link = after_damage;
             } else {
                 break;

@@ -15,9 +15,9 @@
 use std::io;
 
 use crate::core::error::is_full;
-use crate::core::layout::{PAGE, checksum, checksum_on, put, u32_at, u64_at};
+use crate::core::layout::{PAGE, checksum, extend_checksum, put, u32_at, u64_at};
 use crate::core::store::check_blob;
-use crate::medium::{Medium, read_whole, write_over};
+use crate::medium::{Medium, try_read_range, write_over};
 use crate::{Error, SnapshotMeta, Store};
 
 /// Number of bytes covered by one checksum.
@@ -29,15 +29,15 @@ const DATA: u64 = PAGE;
 
 /// A snapshot in an area, as the control record describes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Stored {
+pub(crate) struct StoredSnapshot {
     pub(crate) generation: u64,
     pub(crate) meta: SnapshotMeta,
     pub(crate) bytes: u64,
     pub(crate) manifest_sum: u32,
 }
 
-impl Stored {
-    pub(crate) fn encode(stored: Option<&Stored>) -> [u8; 48] {
+impl StoredSnapshot {
+    pub(crate) fn encode(stored: Option<&StoredSnapshot>) -> [u8; 48] {
         let mut bytes = [0; 48];
         if let Some(stored) = stored {
             let words = [stored.generation, stored.meta.view, stored.meta.op, stored.meta.tag, stored.bytes];
@@ -50,17 +50,17 @@ impl Stored {
         bytes
     }
 
-    pub(crate) fn decode(bytes: &[u8]) -> Option<Stored> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<StoredSnapshot> {
         let meta = SnapshotMeta { view: u64_at(bytes, 8), op: u64_at(bytes, 16), tag: u64_at(bytes, 24) };
         let generation = u64_at(bytes, 0);
         let size = u64_at(bytes, 32);
         let manifest_sum = u32_at(bytes, 40);
-        (u32_at(bytes, 44) == 1).then_some(Stored { generation, meta, bytes: size, manifest_sum })
+        (u32_at(bytes, 44) == 1).then_some(StoredSnapshot { generation, meta, bytes: size, manifest_sum })
     }
 }
 
 /// Offset of the checksums after this many bytes of data.
-fn sums_offset(bytes: u64) -> Option<u64> {
+fn checksums_offset(bytes: u64) -> Option<u64> {
     bytes.checked_add(DATA)?.checked_next_multiple_of(PAGE)
 }
 
@@ -76,7 +76,7 @@ fn header(generation: u64, meta: SnapshotMeta, bytes: u64) -> Vec<u8> {
 
 /// A snapshot that is being written. If it is dropped, the bytes it wrote to the area are garbage.
 #[derive(Debug)]
-pub(crate) struct Unfinished {
+pub(crate) struct UnfinishedSnapshot {
     pub(crate) meta: SnapshotMeta,
     generation: u64,
     salt: u64,
@@ -87,24 +87,24 @@ pub(crate) struct Unfinished {
     area_bytes: u64,
 }
 
-impl Unfinished {
-    fn new(salt: u64, generation: u64, meta: SnapshotMeta, area_bytes: u64) -> Unfinished {
-        Unfinished { meta, generation, salt, bytes: 0, sums: Vec::new(), area_bytes }
+impl UnfinishedSnapshot {
+    fn new(salt: u64, generation: u64, meta: SnapshotMeta, area_bytes: u64) -> UnfinishedSnapshot {
+        UnfinishedSnapshot { meta, generation, salt, bytes: 0, sums: Vec::new(), area_bytes }
     }
 
     /// Writes and flushes the next part of the data.
     fn append(&mut self, area: &mut impl Medium, data: &[u8]) -> Result<(), Error> {
         let size = self.bytes.saturating_add(data.len() as u64);
-        let end = sums_offset(size).filter(|&end| end <= u64::MAX / 2);
+        let end = checksums_offset(size).filter(|&end| end <= u64::MAX / 2);
         let too_large = Error::TooLarge { what: "snapshot", bytes: size, limit_bytes: u64::MAX / 2 };
         Self::reserve(area, end.ok_or(too_large)?).map_err(|source| failed(size, source))?;
         write_over(area, DATA + self.bytes, data).map_err(|source| failed(size, source))?;
-        self.sum(data);
+        self.update_checksums(data);
         self.flush(area)
     }
 
     /// Writes the checksums and the header, and makes the whole snapshot durable.
-    fn finish(self, area: &mut impl Medium) -> Result<Stored, Error> {
+    fn finish(self, area: &mut impl Medium) -> Result<StoredSnapshot, Error> {
         let mut manifest = header(self.generation, self.meta, self.bytes);
         manifest.extend(self.sums.iter().flat_map(|sum| sum.to_le_bytes()));
         let manifest_sum = checksum(self.salt, &manifest[8..]);
@@ -115,18 +115,18 @@ impl Unfinished {
         write_over(area, at, sums).map_err(|source| self.failed(source))?;
         write_over(area, 0, &manifest[..HEADER]).map_err(|source| self.failed(source))?;
         self.flush(area)?;
-        Ok(Stored { generation: self.generation, meta: self.meta, bytes: self.bytes, manifest_sum })
+        Ok(StoredSnapshot { generation: self.generation, meta: self.meta, bytes: self.bytes, manifest_sum })
     }
 
     /// Adds data to the size and to the checksums. Its first bytes can complete the last chunk of the previous part.
-    fn sum(&mut self, mut data: &[u8]) {
+    fn update_checksums(&mut self, mut data: &[u8]) {
         while !data.is_empty() {
             let within = self.bytes % CHUNK_BYTES;
             let (now, later) = data.split_at(data.len().min((CHUNK_BYTES - within) as usize));
             if within > 0
                 && let Some(sum) = self.sums.last_mut()
             {
-                *sum = checksum_on(*sum, now);
+                *sum = extend_checksum(*sum, now);
             } else {
                 self.sums.push(checksum(self.salt, now));
             }
@@ -168,9 +168,9 @@ impl<M: Medium> Store<M> {
         // If this snapshot is abandoned, the space that an earlier unfinished one added to the area is freed too.
         let area_bytes = match &self.unfinished {
             Some(before) => before.area_bytes,
-            None => self.media.areas[self.spare()].size(),
+            None => self.media.areas[self.spare_area()].size(),
         };
-        self.unfinished = Some(Unfinished::new(self.superblock.salt, generation, meta, area_bytes));
+        self.unfinished = Some(UnfinishedSnapshot::new(self.superblock.salt, generation, meta, area_bytes));
         Ok(())
     }
 
@@ -181,11 +181,11 @@ impl<M: Medium> Store<M> {
     /// - [`Error::NoSnapshot`]: no snapshot is in progress.
     pub fn append_snapshot(&mut self, data: &[u8]) -> Result<(), Error> {
         self.check()?;
-        let spare = self.spare();
+        let spare = self.spare_area();
         let unfinished = self.unfinished.as_mut().ok_or(Error::NoSnapshot)?;
         let area_bytes = unfinished.area_bytes;
         let written = unfinished.append(&mut self.media.areas[spare], data);
-        self.give_up_without_room(area_bytes, written)
+        self.abort_snapshot_if_disk_full(area_bytes, written)
     }
 
     /// Reserves room for a snapshot of this size alongside the newest one. The next finished snapshot uses it.
@@ -194,7 +194,7 @@ impl<M: Medium> Store<M> {
     /// [`Error::NoSpace`]: nothing has changed.
     pub fn reserve_snapshot(&mut self, bytes: u64) -> Result<(), Error> {
         self.check()?;
-        let spare = self.spare();
+        let spare = self.spare_area();
         let reserved = reserve(&mut self.media.areas[spare], bytes);
         // The reserved room must remain even if the unfinished snapshot is abandoned.
         if let Some(unfinished) = &mut self.unfinished {
@@ -243,10 +243,10 @@ impl<M: Medium> Store<M> {
     /// holds the `control` blob, if given, and drops the log unless `keep_suffix` is set and the log reaches the
     /// snapshot's op.
     fn switch_snapshot(&mut self, keep_suffix: bool, control: Option<&[u8]>) -> Result<(), Error> {
-        // Both checks fail if the store has stopped after an I/O error. `check_whole` also fails if the log has lost
+        // Both checks fail if the store has stopped after an I/O error. `check_undamaged` also fails if the log has lost
         // ops, because such a log accepts only a snapshot that replaces it.
         if keep_suffix {
-            self.check_whole()?
+            self.check_undamaged()?
         } else {
             self.check()?
         }
@@ -266,10 +266,10 @@ impl<M: Medium> Store<M> {
         }
 
         // The area must be durable before a control record refers to it.
-        let spare = self.spare();
+        let spare = self.spare_area();
         let area_bytes = unfinished.area_bytes;
         let written = unfinished.finish(&mut self.media.areas[spare]);
-        let stored = self.give_up_without_room(area_bytes, written)?;
+        let stored = self.abort_snapshot_if_disk_full(area_bytes, written)?;
 
         // When the store is opened, log replay can start at `starts`, because the snapshot covers all earlier ops.
         self.record.snapshots[spare] = Some(stored);
@@ -292,10 +292,10 @@ impl<M: Medium> Store<M> {
 
     /// If the file system is full, everything written to the snapshot since its last flush is in doubt, so this
     /// discards the snapshot and frees the space that it added to the area.
-    fn give_up_without_room<T>(&mut self, area_bytes: u64, written: Result<T, Error>) -> Result<T, Error> {
+    fn abort_snapshot_if_disk_full<T>(&mut self, area_bytes: u64, written: Result<T, Error>) -> Result<T, Error> {
         if let Err(Error::NoSpace { .. }) = &written {
             self.unfinished = None;
-            let spare = self.spare();
+            let spare = self.spare_area();
             let area = &mut self.media.areas[spare];
             if area.size() > area_bytes
                 && let Err(error) = area.resize(area_bytes)
@@ -307,7 +307,7 @@ impl<M: Medium> Store<M> {
     }
 
     /// Index of the area for the next snapshot.
-    fn spare(&self) -> usize {
+    fn spare_area(&self) -> usize {
         self.newest().map_or(0, |area| 1 - area)
     }
 
@@ -325,7 +325,9 @@ impl<M: Medium> Store<M> {
 
 /// Grows an area for a snapshot of this size.
 fn reserve(area: &mut impl Medium, bytes: u64) -> Result<(), Error> {
-    let end = sums_offset(bytes).and_then(|at| at.checked_add(4 * chunks(bytes))).filter(|&end| end <= u64::MAX / 2);
+    let end = checksums_offset(bytes)
+        .and_then(|at| at.checked_add(4 * chunk_count(bytes)))
+        .filter(|&end| end <= u64::MAX / 2);
     let too_large = Error::TooLarge { what: "snapshot", bytes, limit_bytes: u64::MAX / 2 };
     let end = end.ok_or(too_large)?;
     if area.size() >= end {
@@ -340,18 +342,18 @@ fn failed(bytes: u64, source: io::Error) -> Error {
 }
 
 /// Number of chunks needed for this much data.
-pub(crate) fn chunks(bytes: u64) -> u64 {
+pub(crate) fn chunk_count(bytes: u64) -> u64 {
     bytes.div_ceil(CHUNK_BYTES)
 }
 
 /// A snapshot's header and checksums, if they are intact.
-fn manifest(area: &impl Medium, salt: u64, stored: &Stored) -> Result<Option<Vec<u8>>, Error> {
-    let count = chunks(stored.bytes);
-    let at = sums_offset(stored.bytes).and_then(|at| Some((at, at.checked_add(4 * count)?)));
+fn manifest(area: &impl Medium, salt: u64, stored: &StoredSnapshot) -> Result<Option<Vec<u8>>, Error> {
+    let count = chunk_count(stored.bytes);
+    let at = checksums_offset(stored.bytes).and_then(|at| Some((at, at.checked_add(4 * count)?)));
     let Some((at, _)) = at.filter(|&(_, end)| end <= area.size()) else { return Ok(None) };
     let mut manifest = vec![0; HEADER + 4 * count as usize];
     let (header, sums) = manifest.split_at_mut(HEADER);
-    if !is_read(area, 0, header)? || !is_read(area, at, sums)? {
+    if !try_read(area, 0, header)? || !try_read(area, at, sums)? {
         return Ok(None);
     }
     let sum = checksum(salt, &manifest[8..]);
@@ -360,8 +362,8 @@ fn manifest(area: &impl Medium, salt: u64, stored: &Stored) -> Result<Option<Vec
 }
 
 /// Reads part of an area. Returns false if it is unreadable.
-fn is_read(area: &impl Medium, offset: u64, into: &mut [u8]) -> Result<bool, Error> {
-    read_whole(area, offset, into).map_err(Error::io("reading the snapshot"))
+fn try_read(area: &impl Medium, offset: u64, into: &mut [u8]) -> Result<bool, Error> {
+    try_read_range(area, offset, into).map_err(Error::io("reading the snapshot"))
 }
 
 /// Verifies one part of a snapshot: index 0 is the header and checksums, and each later index is one chunk. Returns the
@@ -369,30 +371,30 @@ fn is_read(area: &impl Medium, offset: u64, into: &mut [u8]) -> Result<bool, Err
 pub(crate) fn check(
     area: &impl Medium,
     salt: u64,
-    stored: &Stored,
+    stored: &StoredSnapshot,
     index: u64,
     buffer: &mut Vec<u8>,
 ) -> Result<(u64, bool), Error> {
     let Some(chunk) = index.checked_sub(1) else {
-        let bytes = HEADER as u64 + 4 * chunks(stored.bytes);
+        let bytes = HEADER as u64 + 4 * chunk_count(stored.bytes);
         return Ok((bytes, manifest(area, salt, stored)?.is_some()));
     };
-    let Some(at) = sums_offset(stored.bytes) else { return Ok((0, false)) };
+    let Some(at) = checksums_offset(stored.bytes) else { return Ok((0, false)) };
     let begin = chunk * CHUNK_BYTES;
     let len = CHUNK_BYTES.min(stored.bytes - begin);
     let mut sum = [0; 4];
     buffer.resize(len as usize, 0);
-    let is_read = is_read(area, at + 4 * chunk, &mut sum)? && is_read(area, DATA + begin, buffer)?;
+    let is_read = try_read(area, at + 4 * chunk, &mut sum)? && try_read(area, DATA + begin, buffer)?;
     Ok((len, is_read && checksum(salt, buffer) == u32::from_le_bytes(sum)))
 }
 
 /// The data of a snapshot, or `None` if any part of it is damaged.
-pub(crate) fn read(area: &impl Medium, salt: u64, stored: &Stored) -> Result<Option<Vec<u8>>, Error> {
+pub(crate) fn read(area: &impl Medium, salt: u64, stored: &StoredSnapshot) -> Result<Option<Vec<u8>>, Error> {
     let Some(manifest) = manifest(area, salt, stored)? else { return Ok(None) };
     let mut data = vec![0; stored.bytes as usize];
     // Verify each chunk right after reading it, while it is still in the CPU cache.
     for (index, chunk) in data.chunks_mut(CHUNK_BYTES as usize).enumerate() {
-        let is_read = is_read(area, DATA + index as u64 * CHUNK_BYTES, chunk)?;
+        let is_read = try_read(area, DATA + index as u64 * CHUNK_BYTES, chunk)?;
         if !is_read || checksum(salt, chunk) != u32_at(&manifest, HEADER + 4 * index) {
             return Ok(None);
         }

@@ -35,7 +35,7 @@ pub struct Statistics {
 impl Statistics {
     /// Whether the next flush is timed.
     #[inline]
-    pub(crate) fn times_next_flush(&self, is_slow: bool) -> bool {
+    pub(crate) fn should_time_next_flush(&self, is_slow: bool) -> bool {
         is_slow || self.flushes.is_multiple_of(MEMORY_SAMPLE)
     }
 

@@ -14,7 +14,7 @@ use crate::core::log_buffer::LogBuffer;
 use crate::core::log_reader::SnapshotMeta;
 use crate::core::repair::Damage;
 use crate::core::scrub::Cursor;
-use crate::core::snapshot::Unfinished;
+use crate::core::snapshot::UnfinishedSnapshot;
 use crate::core::statistics::Statistics;
 use crate::core::superblock::{Identity, Superblock};
 use crate::medium::{Guarantee, Media, Medium};
@@ -24,7 +24,7 @@ use crate::{Error, FlushProofMode, Frame, Native, Options, ScrubFiles};
 /// beyond the end of the log.
 const REACH_MAX_BYTES: u64 = 4 << 20;
 /// For a small log buffer, the distance is the buffer's size divided by this number.
-const REACH_PART: u64 = 8;
+const REACH_DIVISOR: u64 = 8;
 /// Maximum number of flushes between two flush proofs on a mapped medium. Writing a proof costs as much as a small
 /// frame.
 const MEMORY_FLUSHES_PER_PROOF: u64 = 16;
@@ -45,7 +45,7 @@ pub struct Store<M: Medium = Native> {
     pub(crate) reach: u64,
     pub(crate) log: LogBuffer,
     /// A snapshot that is being written to the spare area.
-    pub(crate) unfinished: Option<Unfinished>,
+    pub(crate) unfinished: Option<UnfinishedSnapshot>,
     pub(crate) damage: Option<Damage>,
     pub(crate) scrub_cursor: Cursor,
     /// Only [`Store::open`] sets this.
@@ -62,7 +62,7 @@ impl<M: Medium> Store<M> {
     /// # Errors
     /// Fails if the log buffer size is invalid or the medium fails.
     pub fn format_on(mut media: Media<M>, options: &Options, identity: Identity, salt: u64) -> Result<Store<M>, Error> {
-        let geometry = Geometry::of_options(options, media.store.page_bytes())?;
+        let geometry = Geometry::from_options(options, media.store.page_bytes())?;
         if media.store.size() != geometry.medium_bytes() {
             media.store.resize(geometry.medium_bytes()).map_err(Error::io("preparing the log"))?;
         }
@@ -110,9 +110,9 @@ impl<M: Medium> Store<M> {
     /// [`Error::Full`], [`Error::TooLarge`] or [`Error::NotContiguous`]: nothing was written.
     #[inline]
     pub fn append(&mut self, frame: &Frame) -> Result<(), Error> {
-        self.check_whole()?;
+        self.check_undamaged()?;
         let bytes = self.log.check(frame)?;
-        self.reach_for(bytes)?;
+        self.ensure_reach(bytes)?;
         let result = self.log.append(&mut self.media.store, frame);
         self.counters.appends += 1;
         self.counters.appended_bytes += bytes;
@@ -121,7 +121,7 @@ impl<M: Medium> Store<M> {
 
     /// Ensures that this many bytes can be written at the tail within the durable reach.
     #[inline]
-    pub(crate) fn reach_for(&mut self, bytes: u64) -> Result<(), Error> {
+    pub(crate) fn ensure_reach(&mut self, bytes: u64) -> Result<(), Error> {
         let end = self.log.tail() + bytes;
         if end <= self.reach { Ok(()) } else { self.extend_reach(end) }
     }
@@ -143,7 +143,7 @@ impl<M: Medium> Store<M> {
     /// # Errors
     /// [`Error::OutOfRange`] or [`Error::Full`]: nothing was written.
     pub fn truncate_after(&mut self, op: u64) -> Result<(), Error> {
-        self.check_whole()?;
+        self.check_undamaged()?;
         let low = self.log.floor().1.max(self.snapshot().map_or(0, |meta| meta.op));
         let high = self.last_op();
         if !(low..=high).contains(&op) {
@@ -152,7 +152,7 @@ impl<M: Medium> Store<M> {
         if op == high {
             return Ok(());
         }
-        self.reach_for(LINE)?;
+        self.ensure_reach(LINE)?;
         let result = self.log.truncate_after(&mut self.media.store, op);
         self.poison_on_io(result)
     }
@@ -191,7 +191,7 @@ impl<M: Medium> Store<M> {
     /// # Errors
     /// [`Error::OutOfRange`]: the newest snapshot does not contain the op.
     pub fn release_prefix(&mut self, op: u64) -> Result<(), Error> {
-        self.check_whole()?;
+        self.check_undamaged()?;
         let high = self.snapshot().map_or(0, |meta| meta.op);
         if op > high {
             return Err(Error::OutOfRange { doing: "release", op, low: 0, high });
@@ -209,7 +209,7 @@ impl<M: Medium> Store<M> {
     #[inline]
     pub fn flush(&mut self) -> Result<(), Error> {
         self.check()?;
-        let is_timed = self.counters.times_next_flush(self.media.store.gathers());
+        let is_timed = self.counters.should_time_next_flush(self.media.store.gathers());
         let started_ns = is_timed.then(|| self.media.store.clock_ns());
         let result = self.flush_in_order();
         let elapsed_ns = started_ns.map(|started_ns| self.media.store.clock_ns().saturating_sub(started_ns));
@@ -244,7 +244,7 @@ impl<M: Medium> Store<M> {
         self.store_control()?;
         self.media.store.flush().map_err(Error::io("flushing the control record"))?;
 
-        self.log.head_is_durable();
+        self.log.free_space_before_head();
         self.record.bridges.retain(|bridge| bridge.from >= self.record.head.position);
         self.control_pending = false;
         Ok(())
@@ -283,7 +283,7 @@ impl<M: Medium> Store<M> {
             durable_position: self.log.durable(),
             durable_op: self.durable_op(),
             control_sequence: self.record.sequence,
-            reach: position + (self.log_bytes() / REACH_PART).min(REACH_MAX_BYTES),
+            reach: position + (self.log_bytes() / REACH_DIVISOR).min(REACH_MAX_BYTES),
         };
         self.proof.write(&mut self.media.store, self.superblock.geometry.layout, self.superblock.salt)?;
         if self.record.flushes_proofs {
@@ -312,7 +312,7 @@ impl<M: Medium> Store<M> {
     }
 
     /// Rejects any change to a damaged log other than its repair.
-    pub(crate) fn check_whole(&self) -> Result<(), Error> {
+    pub(crate) fn check_undamaged(&self) -> Result<(), Error> {
         self.check()?;
         match self.damage {
             Some(Damage { first_op, last_op, position: None }) => Err(Error::Unrepaired { first_op, last_op }),

@@ -3,7 +3,7 @@
 //! is in the control record.
 
 use crate::core::layout::{Geometry, Layout, NARROW, PAGE, WIDE, checksum, id_at, put, u32_at, u64_at};
-use crate::medium::{Medium, read_whole, write_over};
+use crate::medium::{Medium, try_read_range, write_over};
 use crate::{Backend, Error, Part};
 
 const MAGIC: &[u8; 8] = b"NVM-LOG\n";
@@ -132,7 +132,7 @@ impl Superblock {
     /// Whether the copy at this offset is readable and equals this superblock.
     pub(crate) fn has_copy_at(&self, medium: &impl Medium, at: u64) -> Result<bool, Error> {
         let mut page = [0; BYTES];
-        let is_read = read_whole(medium, at, &mut page).map_err(Error::io("reading the superblock"))?;
+        let is_read = try_read_range(medium, at, &mut page).map_err(Error::io("reading the superblock"))?;
         Ok(is_read && page == self.encode())
     }
 }

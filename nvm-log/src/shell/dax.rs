@@ -32,13 +32,13 @@ impl DaxMedium {
         match Mapping::of_medium(file.try_clone()?, write_back) {
             Ok(mapping) => Ok(Ok(MappedMedium::of(mapping, Guarantee::Durable, name))),
             // The file system, the medium or the kernel does not support `MAP_SYNC`.
-            Err(error) if refuses_sync(&error) => Ok(Err(file)),
+            Err(error) if is_map_sync_unsupported(&error) => Ok(Err(file)),
             Err(error) => Err(error),
         }
     }
 }
 
-fn refuses_sync(error: &io::Error) -> bool {
+fn is_map_sync_unsupported(error: &io::Error) -> bool {
     let refusals = [rustix::io::Errno::OPNOTSUPP, rustix::io::Errno::INVAL];
     refusals.iter().any(|refusal| error.raw_os_error() == Some(refusal.raw_os_error()))
 }

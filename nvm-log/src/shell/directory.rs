@@ -37,7 +37,7 @@ impl Store<Native> {
     /// # Errors
     /// Fails if the directory contains a store or parts of one ([`Error::Exists`]), or if the files cannot be written.
     pub fn format(dir: &Path, options: &Options, identity: Identity) -> Result<Store, Error> {
-        let geometry = Geometry::of_options(options, page_bytes())?;
+        let geometry = Geometry::from_options(options, page_bytes())?;
         let media = create(dir, options, geometry.medium_bytes())?;
         let store = Store::format_on(media, options, identity, host::random_salt())?;
         publish(dir)?;
@@ -196,7 +196,7 @@ fn create(dir: &Path, options: &Options, size: u64) -> Result<Media<Native>, Err
 
     // The file may contain leftovers from an interrupted attempt.
     let written = file.set_len(0).and_then(|()| write_zeros(&file, size)).and_then(|()| file.sync_all());
-    written.map_err(|source| give_up(dir, &path, size, source))?;
+    written.map_err(|source| clean_up_if_disk_full(dir, &path, size, source))?;
     media(dir, file, options)
 }
 
@@ -208,7 +208,7 @@ fn is_at_path(file: &File, path: &Path) -> bool {
 }
 
 /// Removes the unfinished store if the file system is full.
-fn give_up(dir: &Path, unfinished: &Path, bytes: u64, source: io::Error) -> Error {
+fn clean_up_if_disk_full(dir: &Path, unfinished: &Path, bytes: u64, source: io::Error) -> Error {
     if is_full(&source) {
         drop(fs::remove_file(unfinished));
         return Error::NoRoom { dir: dir.to_owned(), bytes };
@@ -322,7 +322,7 @@ mod tests {
 
     use super::*;
 
-    fn flushed_for(dir: &Path) -> Vec<PathBuf> {
+    fn flushed_directories(dir: &Path) -> Vec<PathBuf> {
         let mut flushed = Vec::new();
         let flush = |parent: &Path| {
             flushed.push(parent.to_owned());
@@ -336,7 +336,7 @@ mod tests {
     fn the_parent_of_each_new_directory_is_flushed() {
         let root = tempfile::tempdir().expect("a directory");
         let [outer, middle, dir] = ["a", "a/b", "a/b/c"].map(|name| root.path().join(name));
-        assert_eq!(flushed_for(&dir), [&middle, &outer, root.path()]);
-        assert_eq!(flushed_for(&dir), [middle], "a repeated attempt");
+        assert_eq!(flushed_directories(&dir), [&middle, &outer, root.path()]);
+        assert_eq!(flushed_directories(&dir), [middle], "a repeated attempt");
     }
 }

@@ -53,7 +53,7 @@ impl BadPages {
     }
 
     /// The range, extended to whole pages within the medium.
-    pub(crate) fn widened(&self, range: &Range<usize>, size: usize) -> Range<usize> {
+    pub(crate) fn page_aligned(&self, range: &Range<usize>, size: usize) -> Range<usize> {
         let pages = self.pages(range);
         (pages.start * self.page_bytes).min(size)..(pages.end * self.page_bytes).min(size)
     }

@@ -164,7 +164,7 @@ impl SimDisk {
     }
 
     /// Sets whether the log should coalesce frames into one write, as it does for a file. The default is true.
-    pub fn set_gathers(&self, gathers: bool) {
+    pub fn set_coalescing(&self, gathers: bool) {
         lock(&self.journal).gathers = gathers;
     }
 
@@ -204,7 +204,7 @@ impl SimDisk {
     /// Panics if the medium does not exist.
     pub fn make_unreadable(&self, which: usize, range: Range<usize>) {
         let size = self.size(which);
-        let range = lock(&self.journal).bad_pages.widened(&range, size);
+        let range = lock(&self.journal).bad_pages.page_aligned(&range, size);
         self.damage(which, range.clone(), |bytes| bytes.fill(0xee));
         lock(&self.journal).bad_pages.add(which, &range);
     }
@@ -322,7 +322,7 @@ fn apply(images: &mut Images, event: &Event) {
 
 impl Journal {
     /// Counts a write, resize or flush. Returns an error if it must fail.
-    fn admit(&mut self) -> io::Result<()> {
+    fn count_or_fail(&mut self) -> io::Result<()> {
         match &mut self.failure {
             Some(Failure { operations_left: 0, kind, .. }) => Err((*kind).into()),
             Some(failure) => {
@@ -336,13 +336,13 @@ impl Journal {
     fn record(&mut self, event: Event) {
         apply(&mut self.visible, &event);
         match event {
-            Event::Flush { which } if !self.keeps_history => self.settle(which),
+            Event::Flush { which } if !self.keeps_history => self.apply_flushed_events(which),
             event => self.events.push(event),
         }
     }
 
     /// Applies and forgets the events of a medium that was flushed.
-    fn settle(&mut self, flushed: usize) {
+    fn apply_flushed_events(&mut self, flushed: usize) {
         let base = &mut self.base;
         let events = &mut self.events;
         events.retain(|event| match event {
@@ -367,7 +367,7 @@ impl Medium for Sim {
         if journal.is_full && is_growth {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        match journal.admit() {
+        match journal.count_or_fail() {
             // A medium can still shrink when the disk is full.
             Err(error) if error.kind() == io::ErrorKind::StorageFull && !is_growth => {}
             admitted => admitted?,
@@ -395,7 +395,7 @@ impl Medium for Sim {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         journal.bad_pages.write(self.which, &(offset as usize..offset as usize + bytes.len()))?;
-        let admitted = journal.admit();
+        let admitted = journal.count_or_fail();
         let kept = match &mut journal.failure {
             Some(failure) if admitted.is_err() => std::mem::take(&mut failure.kept_bytes).min(bytes.len()),
             _ => bytes.len(),
@@ -411,7 +411,7 @@ impl Medium for Sim {
             Some(left) => *left -= 1,
             None => {}
         }
-        journal.admit()?;
+        journal.count_or_fail()?;
         journal.record(Event::Flush { which: self.which });
         Ok(())
     }

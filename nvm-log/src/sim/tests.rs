@@ -3,7 +3,7 @@
 use super::*;
 
 /// Writes, flushes and resizes all media, leaving some data unflushed at the end.
-fn work(disk: &SimDisk) {
+fn run_workload(disk: &SimDisk) {
     let Media { mut store, areas: [mut a, _] } = disk.media();
     let fill = |medium: &mut Sim, offset: u64, byte: u8| medium.write(offset, &[byte; 20]).expect("within");
     store.resize(64).expect("room");
@@ -22,11 +22,11 @@ fn work(disk: &SimDisk) {
 #[test]
 fn a_disk_without_history_loses_power_like_one_with_it() {
     let whole = SimDisk::new(8, Images::default());
-    work(&whole);
+    run_workload(&whole);
     let point = whole.crash_at(whole.events());
     for choice in 0..1 << point.pieces() {
         let disk = SimDisk::forgetful(8);
-        work(&disk);
+        run_workload(&disk);
         assert_eq!((disk.unflushed_pieces(), disk.visible()), (point.pieces(), whole.visible()));
         disk.lose_power(|piece| choice >> piece & 1 == 1);
         assert_eq!(disk.visible(), point.image(|piece| choice >> piece & 1 == 1), "pieces {choice:b}");

@@ -46,7 +46,7 @@ impl Choices {
             });
         }
         if self.exhaustive_lines > 0 {
-            regular(count, &mut visit)?;
+            systematic(count, &mut visit)?;
         }
         let lines = lines(pieces);
         if lines.len() <= self.exhaustive_lines && lines.len() < count {
@@ -57,7 +57,7 @@ impl Choices {
             .take(self.header_lines)
             .chain(lines.iter().skip(self.header_lines).rev().take(self.header_lines));
         for line in ends.filter(|line| (2..=8).contains(&line.len())) {
-            words_of(line, count, &mut visit)?;
+            word_subsets(line, count, &mut visit)?;
         }
         self.random(count, &mut visit)
     }
@@ -79,7 +79,7 @@ impl Choices {
 }
 
 /// Prefixes, suffixes, all pieces but one, one piece, none and all.
-fn regular<E>(count: usize, visit: &mut impl FnMut(&[bool]) -> Result<(), E>) -> Result<(), E> {
+fn systematic<E>(count: usize, visit: &mut impl FnMut(&[bool]) -> Result<(), E>) -> Result<(), E> {
     let mut keep = vec![false; count];
     let mut pattern = |kept: &dyn Fn(usize) -> bool| {
         for (at, keep) in keep.iter_mut().enumerate() {
@@ -125,7 +125,7 @@ fn whole_lines<E>(lines: &[std::ops::Range<usize>], visit: &mut impl FnMut(&[boo
 }
 
 /// Every subset of one line's words, with all, none and patterns of the other pieces.
-fn words_of<E>(
+fn word_subsets<E>(
     line: &std::ops::Range<usize>,
     count: usize,
     visit: &mut impl FnMut(&[bool]) -> Result<(), E>,

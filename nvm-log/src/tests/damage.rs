@@ -11,7 +11,7 @@ use crate::sim::{Event, SimDisk};
 use crate::{Error, Outcome, Store};
 
 /// Flips one bit at a time in a closed store with all kinds of contents.
-pub(super) fn every_flip() -> Result<(), String> {
+pub(super) fn flip_every_bit() -> Result<(), String> {
     let steps = [
         Step::Append(1, 30),
         Step::Control,
@@ -27,11 +27,11 @@ pub(super) fn every_flip() -> Result<(), String> {
         Step::Control,
         Step::Flush,
     ];
-    if flips(&steps, |_| true)? > 100 { Ok(()) } else { Err("damage was hardly ever seen".into()) }
+    if damage_each_byte(&steps, |_| true)? > 100 { Ok(()) } else { Err("damage was hardly ever seen".into()) }
 }
 
 /// Flips one bit in each line of a log that has wrapped around, with padding at the end of its buffer.
-pub(super) fn a_flip_in_every_line_of_a_log_with_padding() -> Result<(), String> {
+pub(super) fn flip_each_line_of_padded_log() -> Result<(), String> {
     let long = Step::Append(1, 1800);
     let steps = [
         long,
@@ -48,11 +48,15 @@ pub(super) fn a_flip_in_every_line_of_a_log_with_padding() -> Result<(), String>
         long,
         Step::Flush,
     ];
-    if flips(&steps, |at| at % LINE as usize == 0)? > 50 { Ok(()) } else { Err("damage was hardly ever seen".into()) }
+    if damage_each_byte(&steps, |at| at % LINE as usize == 0)? > 50 {
+        Ok(())
+    } else {
+        Err("damage was hardly ever seen".into())
+    }
 }
 
 /// Damages one byte at a time in a closed store. Returns how often opening it reported missing ops.
-fn flips(steps: &[Step], hits: impl Fn(usize) -> bool) -> Result<u64, String> {
+fn damage_each_byte(steps: &[Step], hits: impl Fn(usize) -> bool) -> Result<u64, String> {
     let oracle = Oracle::of(Tearing::Sectors(512), &options(), steps)?;
     let whole = oracle.media.images();
     let mut verdicts = Verdicts::default();

@@ -6,7 +6,7 @@ use std::cell::RefCell;
 use test_size::Random;
 
 use super::forgery::{Part, replacement};
-use super::fuzz::{SEEDS_MIN, for_a_while};
+use super::fuzz::{SEEDS_MIN, fuzz_until_deadline};
 use super::options;
 use super::run::SALT;
 use super::undo_media::UndoMedia;
@@ -15,7 +15,7 @@ use crate::core::control::Record;
 use crate::core::flush_proof::FlushProofs;
 use crate::core::frame::{Class, Header};
 use crate::core::layout::{Geometry, LINE, NARROW, PAGE, put};
-use crate::core::snapshot::{self, Stored};
+use crate::core::snapshot::{self, StoredSnapshot};
 use crate::core::superblock::Superblock;
 use crate::sim::Images;
 
@@ -32,14 +32,14 @@ fn store_with(at: u64, bytes: &[u8]) -> UndoMedia {
 }
 
 /// Random bytes, mostly zeros, because the decoders reject almost all other numbers.
-fn sparse(len: usize, random: &mut Random) -> Vec<u8> {
+fn sparse_bytes(len: usize, random: &mut Random) -> Vec<u8> {
     (0..len).map(|_| if random.one_in(6) { random.number() as u8 } else { 0 }).collect()
 }
 
 // Each of these functions returns whether the decoder accepted the bytes.
 
 fn superblock(random: &mut Random) -> bool {
-    let mut bytes = sparse(256, random);
+    let mut bytes = sparse_bytes(256, random);
     put(&mut bytes, 0, b"NVM-LOG\n");
     put(&mut bytes, 8, &NARROW.version.to_le_bytes());
     let place = geometry();
@@ -57,7 +57,7 @@ fn superblock(random: &mut Random) -> bool {
 }
 
 fn control(random: &mut Random) -> bool {
-    let mut bytes = sparse(512 + random.index(90), random);
+    let mut bytes = sparse_bytes(512 + random.index(90), random);
     let blob_len = (bytes.len() - 512) as u32;
     put(&mut bytes, 0, b"CTL1");
     put(&mut bytes, 16, &blob_len.to_le_bytes());
@@ -78,7 +78,7 @@ fn control(random: &mut Random) -> bool {
 }
 
 fn flush_proof(random: &mut Random) -> bool {
-    let mut bytes = sparse(64, random);
+    let mut bytes = sparse_bytes(64, random);
     put(&mut bytes, 48, b"WITNESS\n");
     let is_spoilt = random.one_in(10);
     Part::FlushProof.sum(SALT, &mut bytes);
@@ -93,7 +93,7 @@ fn flush_proof(random: &mut Random) -> bool {
 }
 
 fn frame(random: &mut Random) -> bool {
-    let mut bytes = sparse(64, random);
+    let mut bytes = sparse_bytes(64, random);
     bytes[12] = 1 + random.index(3) as u8;
     put(&mut bytes, 24, &(LINE * (random.number() % 1000)).to_le_bytes());
     put(&mut bytes, 8, &(random.number() as u32 % 5000).to_le_bytes());
@@ -108,12 +108,12 @@ fn frame(random: &mut Random) -> bool {
 /// An area of random bytes, and a forged control record that refers to a snapshot in it.
 fn area(random: &mut Random) -> bool {
     let size = random.index(4 * PAGE as usize);
-    let area = UndoMedia::new([Vec::new(), sparse(size, random), Vec::new()]);
+    let area = UndoMedia::new([Vec::new(), sparse_bytes(size, random), Vec::new()]);
     let [area, _] = area.media().areas;
     let meta = SnapshotMeta { view: random.number(), op: random.number(), tag: random.number() };
     let bytes = replacement(random, size as u64);
-    let stored = Stored { generation: random.number(), meta, bytes, manifest_sum: random.number() as u32 };
-    assert_eq!(Stored::decode(&Stored::encode(Some(&stored))), Some(stored));
+    let stored = StoredSnapshot { generation: random.number(), meta, bytes, manifest_sum: random.number() as u32 };
+    assert_eq!(StoredSnapshot::decode(&StoredSnapshot::encode(Some(&stored))), Some(stored));
     let read = snapshot::read(&area, SALT, &stored).expect("the medium is sound");
     let (_, is_whole) = snapshot::check(&area, SALT, &stored, 0, &mut Vec::new()).expect("the medium is sound");
     assert!(read.is_none() && !is_whole, "no store wrote it");
@@ -124,7 +124,7 @@ fn area(random: &mut Random) -> bool {
 fn a_decoded_value_encodes_to_itself() {
     let decoders = [superblock, control, flush_proof, frame, area];
     let taken = RefCell::new([0u64; 5]);
-    let seeds = for_a_while(|random| {
+    let seeds = fuzz_until_deadline(|random| {
         let which = random.index(decoders.len());
         taken.borrow_mut()[which] += u64::from(decoders[which](random));
         Ok(())

@@ -72,7 +72,7 @@ pub(super) fn apply_kept(media: &UndoMedia, pieces: &[Event], keep: &[bool]) {
 }
 
 /// Tries every possible crash in a workload.
-pub(super) fn crash_everywhere(search: Search, steps: &[Step], then: &[Step]) -> Result<Count, String> {
+pub(super) fn crash_at_every_point(search: Search, steps: &[Step], then: &[Step]) -> Result<Count, String> {
     let mut run = Run::format(search.tearing, &options());
     run.steps(steps)?;
     let (base, events) = run.disk.history();
@@ -115,18 +115,18 @@ fn crash_at_each_event(
             apply_kept(&media, pieces, keep);
             let deep = visited % search.deep_every == search.choices.seed % search.deep_every;
             let checked = if deep {
-                life_after(search, &media, run, bounds, then, &mut count)
+                check_after_crash(search, &media, run, bounds, then, &mut count)
             } else {
-                open(&media).and_then(|found| run.model.explain(&found, bounds).map(drop))
+                open(&media).and_then(|found| run.model.match_crash_state(&found, bounds).map(drop))
             };
-            media.go_back(savepoint);
-            checked.map_err(|why| format!("event {at} of {}, kept {}: {why}", events.len(), shown(keep)))
+            media.roll_back(savepoint);
+            checked.map_err(|why| format!("event {at} of {}, kept {}: {why}", events.len(), format_choice(keep)))
         })
     })?;
     Ok(count)
 }
 
-fn shown(keep: &[bool]) -> String {
+fn format_choice(keep: &[bool]) -> String {
     keep.iter().map(|keep| if *keep { '1' } else { '0' }).collect()
 }
 
@@ -136,11 +136,11 @@ fn open(media: &UndoMedia) -> Result<StoreContents, String> {
 
 /// Opening the store with `skip_covered` must return the same contents. It may skip only frames that the snapshot
 /// covers, and those must still be readable afterwards.
-fn skips_what_the_snapshot_covers(media: &UndoMedia, whole: &StoreContents) -> Result<(), String> {
+fn check_skip_covered(media: &UndoMedia, whole: &StoreContents) -> Result<(), String> {
     let savepoint = media.savepoint();
     let opened = skipped::open(media.media());
     let read = opened.and_then(|(_, short)| Ok((skipped::read(&short, &media.media())?, short)));
-    media.go_back(savepoint);
+    media.roll_back(savepoint);
     let (skipped, short) = read?;
     let snapshot_op = whole.snapshot.as_ref().map_or(0, |(meta, _)| meta.op);
     let is_covered = skipped.iter().all(|frame| frame.last_op() <= snapshot_op);
@@ -159,7 +159,7 @@ fn skips_what_the_snapshot_covers(media: &UndoMedia, whole: &StoreContents) -> R
 }
 
 /// Opens the store, crashing at each event along the way, and then runs another workload with crashes.
-fn life_after(
+fn check_after_crash(
     search: Search,
     media: &UndoMedia,
     run: &Run,
@@ -169,10 +169,10 @@ fn life_after(
 ) -> Result<(), String> {
     let before = media.savepoint();
     let (found, events) = media.recording(|| open(media));
-    media.go_back(before);
+    media.roll_back(before);
     let found = found?;
-    skips_what_the_snapshot_covers(media, &found)?;
-    let kept = run.model.explain(&found, bounds)?;
+    check_skip_covered(media, &found)?;
+    let kept = run.model.match_crash_state(&found, bounds)?;
     let same = |again: &StoreContents| {
         (&again.frames, &again.control, &again.snapshot, again.last_op)
             == (&found.frames, &found.control, &found.snapshot, found.last_op)
@@ -186,9 +186,9 @@ fn life_after(
             apply_kept(media, pieces, keep);
             // The contents may change until a successful open has returned them.
             let again = open(media);
-            media.go_back(savepoint);
+            media.roll_back(savepoint);
             let again = again.map_err(|why| format!("second opening, event {at}: {why}"))?;
-            run.model.explain(&again, bounds).map_err(|why| format!("second opening, event {at}: {why}"))?;
+            run.model.match_crash_state(&again, bounds).map_err(|why| format!("second opening, event {at}: {why}"))?;
             if at == events.len() && !same(&again) {
                 return Err(format!("a second opening gives other contents: {:?}", again.outcome));
             }
@@ -199,11 +199,11 @@ fn life_after(
         return Ok(());
     }
     let mut model = run.model.clone();
-    model.cut_to(kept);
-    second_life(search, Run::open(search.tearing, image, model, run.view, &options())?, then, count)
+    model.truncate_to(kept);
+    run_second_workload(search, Run::open(search.tearing, image, model, run.view, &options())?, then, count)
 }
 
-fn second_life(search: Search, mut next: Run, then: &[Step], count: &mut Count) -> Result<(), String> {
+fn run_second_workload(search: Search, mut next: Run, then: &[Step], count: &mut Count) -> Result<(), String> {
     next.steps(then)?;
     let (base, events) = next.disk.history();
     let media = UndoMedia::new(base);
@@ -220,8 +220,8 @@ fn second_life(search: Search, mut next: Run, then: &[Step], count: &mut Count) 
             let savepoint = media.savepoint();
             apply_kept(&media, pieces, &keep);
             let found = open(&media);
-            media.go_back(savepoint);
-            let explained = found.and_then(|found| model.explain(&found, model.bounds(at)));
+            media.roll_back(savepoint);
+            let explained = found.and_then(|found| model.match_crash_state(&found, model.bounds(at)));
             explained.map_err(|why| format!("second life, event {at}: {why}"))?;
         }
         Ok(())
@@ -247,8 +247,8 @@ pub(super) fn unflushed_then_reopened(search: Search) -> Result<Count, String> {
             let savepoint = media.savepoint();
             apply_kept(&media, pieces, keep);
             let found = open(&media);
-            media.go_back(savepoint);
-            let explained = found.and_then(|found| run.model.explain(&found, run.model.bounds(at)));
+            media.roll_back(savepoint);
+            let explained = found.and_then(|found| run.model.match_crash_state(&found, run.model.bounds(at)));
             explained.map(drop).map_err(|why| format!("event {at}: {why}"))
         })
     })?;

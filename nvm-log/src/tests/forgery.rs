@@ -60,7 +60,7 @@ impl Part {
     }
 
     /// Offsets of these parts in the store.
-    fn places(self, store: &[u8], salt: u64, geometry: Geometry) -> Vec<usize> {
+    fn offsets(self, store: &[u8], salt: u64, geometry: Geometry) -> Vec<usize> {
         let is_header = |at: &usize| Header::decode(salt, geometry, &store[*at..at + HEADER]).is_some();
         let lines = (NARROW.end as usize..store.len()).step_by(LINE as usize);
         match self {
@@ -73,7 +73,7 @@ impl Part {
 
     /// Writes a number into every part of this kind, with valid checksums.
     pub(super) fn put_everywhere(self, store: &mut [u8], salt: u64, geometry: Geometry, at: usize, number: u64) {
-        for place in self.places(store, salt, geometry) {
+        for place in self.offsets(store, salt, geometry) {
             put(store, place + at, &number.to_le_bytes());
             self.sum(salt, &mut store[place..]);
         }
@@ -81,7 +81,7 @@ impl Part {
 
     /// Changes one number in one part of this kind, or in all of them.
     pub(super) fn forge(self, store: &mut [u8], salt: u64, geometry: Geometry, random: &mut Random) {
-        let places = self.places(store, salt, geometry);
+        let places = self.offsets(store, salt, geometry);
         let (from, to) = self.words();
         let at = from + random.index((to - from) / 4) * 4;
         let wide = at + 8 <= to && !random.one_in(3);

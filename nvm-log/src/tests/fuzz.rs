@@ -26,14 +26,14 @@ const SECONDS: u64 = 2;
 /// Minimum number of seeds, even on a slow machine.
 pub(super) const SEEDS_MIN: u64 = 400;
 /// Time limit for one seed, which normally takes less than a millisecond.
-const SEED_MAX: Duration = Duration::from_secs(120);
+const SEED_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn from_environment(name: &str) -> Option<u64> {
     std::env::var(name).ok().and_then(|number| number.parse().ok())
 }
 
 /// Tries seeds until time runs out, and returns how many it tried.
-pub(super) fn for_a_while(case: impl Fn(&mut Random) -> Result<(), String>) -> u64 {
+pub(super) fn fuzz_until_deadline(case: impl Fn(&mut Random) -> Result<(), String>) -> u64 {
     let only = from_environment("NVM_LOG_FUZZ_SEED");
     let end = Instant::now() + Duration::from_secs(from_environment("NVM_LOG_FUZZ_SECONDS").unwrap_or(SECONDS));
     let mut seed = only.unwrap_or(0);
@@ -62,11 +62,11 @@ fn watchdog() -> Sender<u64> {
     std::thread::spawn(move || {
         let mut seed = 0;
         loop {
-            match seeds.recv_timeout(SEED_MAX) {
+            match seeds.recv_timeout(SEED_TIMEOUT) {
                 Ok(next) => seed = next,
                 Err(RecvTimeoutError::Disconnected) => return,
                 Err(RecvTimeoutError::Timeout) => {
-                    eprintln!("no end in {SEED_MAX:?}; NVM_LOG_FUZZ_SEED={seed} repeats it");
+                    eprintln!("no end in {SEED_TIMEOUT:?}; NVM_LOG_FUZZ_SEED={seed} repeats it");
                     std::process::abort();
                 }
             }
@@ -75,7 +75,7 @@ fn watchdog() -> Sender<u64> {
     alive
 }
 
-fn work() -> Vec<Step> {
+fn workload() -> Vec<Step> {
     let mut steps = vec![Append(1, 30), Control, Flush, Append(2, 90), Flush, Snapshot(1), Append(2, 1000), Flush];
     steps.extend([Truncate(1), Append(1, 12), Control, Flush, Append(3, 3000), Append(1, 3000), Flush, Snapshot(4)]);
     steps.extend([Append(1, 3000), Append(2, 3000), Flush, Append(1, 700), Truncate(2), Append(1, 40), Control, Flush]);
@@ -84,7 +84,7 @@ fn work() -> Vec<Step> {
 
 fn oracles() -> [Oracle; 2] {
     [Tearing::Sectors(512), Tearing::Lines]
-        .map(|tearing| Oracle::of(tearing, &options(), &work()).expect("sound media"))
+        .map(|tearing| Oracle::of(tearing, &options(), &workload()).expect("sound media"))
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn a_random_damaged_range_loses_no_op_without_a_report() {
     let oracles = oracles();
     let images = oracles.each_ref().map(|oracle| oracle.media.images());
     let verdicts = RefCell::new(Verdicts::default());
-    let seeds = for_a_while(|random| {
+    let seeds = fuzz_until_deadline(|random| {
         let which_oracle = random.index(oracles.len());
         let (which, offset, bytes) = spoil(&images[which_oracle], PAGE as usize, random);
         let place = format!("{} bytes at {offset:#x} of medium {which}", bytes.len());
@@ -109,7 +109,7 @@ fn a_random_damaged_range_loses_no_op_without_a_report() {
 fn forged_bytes_never_cause_a_panic() {
     let images = oracles().map(|oracle| oracle.media.images());
     let opened = RefCell::new(0);
-    let seeds = for_a_while(|random| {
+    let seeds = fuzz_until_deadline(|random| {
         let mut images = images[random.index(images.len())].clone();
         if random.one_in(20) {
             let len = images[0].len();
@@ -128,7 +128,7 @@ fn forged_bytes_never_cause_a_panic() {
             let len = random.index(images[which].len() + 1);
             images[which].truncate(len);
         }
-        *opened.borrow_mut() += u64::from(live(images, random)?);
+        *opened.borrow_mut() += u64::from(exercise_store(images, random)?);
         Ok(())
     });
     assert!(
@@ -157,7 +157,7 @@ fn forged_counters_and_positions_beyond_their_limit_are_refused() {
             let mut images = images.clone();
             part.put_everywhere(&mut images[0], SALT, geometry, at, number);
             for seed in 0..100 {
-                live(images.clone(), &mut Random(seed)).unwrap_or_else(|why| panic!("{what}: {why}"));
+                exercise_store(images.clone(), &mut Random(seed)).unwrap_or_else(|why| panic!("{what}: {why}"));
             }
         }
     }
@@ -165,7 +165,7 @@ fn forged_counters_and_positions_beyond_their_limit_are_refused() {
 
 /// Opens a store, calls all its functions, and opens it again. Each call must succeed or return an
 /// error.
-fn live(images: Images, random: &mut Random) -> Result<bool, String> {
+fn exercise_store(images: Images, random: &mut Random) -> Result<bool, String> {
     let bytes: usize = images.iter().map(Vec::len).sum();
     let media = UndoMedia::new(images);
     let witness = if random.one_in(4) { FlushProofMode::Sync } else { FlushProofMode::Lazy };

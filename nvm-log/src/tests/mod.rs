@@ -29,7 +29,7 @@ use test_size::short_or_long;
 
 use crate::{Identity, Options};
 use choices::Choices;
-use enumerator::{Count, Search, crash_everywhere, crash_without_flushes};
+use enumerator::{Count, Search, crash_at_every_point, crash_without_flushes};
 use run::{Step, Tearing};
 use workloads::again;
 
@@ -46,35 +46,35 @@ fn options() -> Options {
     Options { ring_bytes: LOG_BYTES, ..Options::default() }
 }
 
-fn few(tearing: Tearing) -> Search {
+fn small_search(tearing: Tearing) -> Search {
     Search { tearing, choices: Choices::FEW, deep_every: 16 }
 }
 
 #[test]
 fn crashes_repairs_and_flipped_bits_lose_nothing_without_a_report() -> Result<(), String> {
-    let lines = few(Tearing::Lines);
-    let sectors = few(Tearing::Sectors(512));
-    crash_everywhere(lines, &workloads::equal_frames(), &again())?;
-    crash_everywhere(sectors, &workloads::full_log(), &[])?;
-    crash_everywhere(lines, &workloads::batches_and_control(), &again())?;
-    crash_everywhere(lines, &workloads::truncations(), &again())?;
-    crash_everywhere(sectors, &workloads::snapshots(), &again())?;
-    crash_everywhere(lines, &workloads::snapshots_in_parts(), &again())?;
-    crash_everywhere(few(Tearing::Sectors(4096)), &workloads::parts_across_checksums(), &again())?;
-    crash_everywhere(lines, &workloads::process_crashes(), &again())?;
+    let lines = small_search(Tearing::Lines);
+    let sectors = small_search(Tearing::Sectors(512));
+    crash_at_every_point(lines, &workloads::equal_frames(), &again())?;
+    crash_at_every_point(sectors, &workloads::full_log(), &[])?;
+    crash_at_every_point(lines, &workloads::batches_and_control(), &again())?;
+    crash_at_every_point(lines, &workloads::truncations(), &again())?;
+    crash_at_every_point(sectors, &workloads::snapshots(), &again())?;
+    crash_at_every_point(lines, &workloads::snapshots_in_parts(), &again())?;
+    crash_at_every_point(small_search(Tearing::Sectors(4096)), &workloads::parts_across_checksums(), &again())?;
+    crash_at_every_point(lines, &workloads::process_crashes(), &again())?;
     enumerator::unflushed_then_reopened(lines)?;
-    crash_everywhere(few(Tearing::Words), &workloads::everything_together(), &again())?;
-    crash_everywhere(sectors, &workloads::laps(), &[])?;
+    crash_at_every_point(small_search(Tearing::Words), &workloads::everything_together(), &again())?;
+    crash_at_every_point(sectors, &workloads::wraparounds(), &[])?;
     repairs::crash_in_every_repair(Tearing::Lines)?;
     repairs::a_start_behind_a_bridge_is_not_used()?;
-    damage::every_flip()?;
-    damage::a_flip_in_every_line_of_a_log_with_padding()?;
+    damage::flip_every_bit()?;
+    damage::flip_each_line_of_padded_log()?;
     damage::a_lost_flush_proof_hides_no_damage()
 }
 
 #[test]
 fn a_store_that_does_not_flush_its_log_or_its_snapshots_is_caught() {
-    let search = few(Tearing::Sectors(512));
+    let search = small_search(Tearing::Sectors(512));
     assert!(crash_without_flushes(search, &workloads::batches_and_control(), &[0]).is_err(), "the log");
     assert!(crash_without_flushes(search, &workloads::snapshots(), &[1, 2]).is_err(), "the snapshots");
 }
@@ -104,7 +104,7 @@ fn every_crash_leaves_a_valid_store() {
         (workloads::process_crashes(), true),
         (workloads::equal_frames(), true),
         (workloads::full_log(), false),
-        (workloads::laps(), false),
+        (workloads::wraparounds(), false),
     ];
     let started = Instant::now();
     let mut total = Count::default();
@@ -120,7 +120,7 @@ fn every_crash_leaves_a_valid_store() {
                 };
                 let search = Search { tearing, choices, deep_every: if round == 0 { 499 } else { 4999 } };
                 let then = if *has_second_life { again() } else { Vec::new() };
-                total += crash_everywhere(search, workload, &then).expect("a crash leaves a legal store");
+                total += crash_at_every_point(search, workload, &then).expect("a crash leaves a legal store");
                 if round > 0 && total.images >= wanted {
                     break;
                 }

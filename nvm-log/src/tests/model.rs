@@ -116,7 +116,7 @@ impl Model {
     }
 
     /// Adds a control record that differs from the previous one by `change`.
-    pub(super) fn tell(&mut self, change: impl FnOnce(&mut Recorded)) {
+    pub(super) fn add_control_record(&mut self, change: impl FnOnce(&mut Recorded)) {
         let mut recorded = self.recorded.last().cloned().unwrap_or_default();
         change(&mut recorded);
         recorded.log_ops = self.log_ops.len();
@@ -128,7 +128,7 @@ impl Model {
         self.recorded.len()
     }
 
-    pub(super) fn asked(&self) -> Progress {
+    pub(super) fn requested(&self) -> Progress {
         Progress { log_ops: self.log_ops.len(), record: self.recorded.len() - 1 }
     }
 
@@ -138,7 +138,7 @@ impl Model {
 
     /// Records the end of a step. If `flushed` is set, everything requested is durable.
     pub(super) fn end_step(&mut self, events: usize, flushed: bool) {
-        let asked = self.asked();
+        let asked = self.requested();
         self.step_ends.push((events, if flushed { asked } else { self.acked() }, asked));
     }
 
@@ -163,7 +163,11 @@ impl Model {
     }
 
     /// Checks that a crash could have left these contents, and returns the matching state.
-    pub(super) fn explain(&self, found: &StoreContents, (low, high): (Progress, Progress)) -> Result<Progress, String> {
+    pub(super) fn match_crash_state(
+        &self,
+        found: &StoreContents,
+        (low, high): (Progress, Progress),
+    ) -> Result<Progress, String> {
         if matches!(found.outcome, Outcome::Corrupt { .. }) {
             return Err(format!("a crash was taken for damage: {:?}", found.outcome));
         }
@@ -202,7 +206,7 @@ impl Model {
     }
 
     /// Forgets everything that the store did not keep.
-    pub(super) fn cut_to(&mut self, kept: Progress) {
+    pub(super) fn truncate_to(&mut self, kept: Progress) {
         self.log_ops.truncate(kept.log_ops);
         self.logs.truncate(kept.log_ops + 1);
         self.recorded.truncate(kept.record + 1);

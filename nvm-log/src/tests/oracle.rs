@@ -75,7 +75,7 @@ impl Oracle {
         let media = UndoMedia::new(disk.visible());
         let savepoint = media.savepoint();
         let whole = open(&media)?.1;
-        media.go_back(savepoint);
+        media.roll_back(savepoint);
         if whole.outcome != Outcome::Clean {
             return Err(format!("the store is not whole: {:?}", whole.outcome));
         }
@@ -89,10 +89,10 @@ impl Oracle {
         let spoilt = self.media.savepoint();
         let judged = [false, true].into_iter().try_fold(Verdict::Exact, |_, skip_covered| {
             let verdict = self.judge_opening(skip_covered).map_err(|why| format!("skip_covered {skip_covered}: {why}"));
-            self.media.go_back(spoilt);
+            self.media.roll_back(spoilt);
             verdict
         });
-        self.media.go_back(savepoint);
+        self.media.roll_back(savepoint);
         judged
     }
 
@@ -106,7 +106,7 @@ impl Oracle {
         if self.hides_damage {
             found.outcome = Outcome::Clean;
         }
-        self.check_promises(&found)?;
+        self.check_invariants(&found)?;
         let first_named = match &found.outcome {
             Outcome::Corrupt { ranges } => ranges.iter().map(|range| *range.start()).min().ok_or("nothing is named")?,
             _ => u64::MAX,
@@ -115,14 +115,14 @@ impl Oracle {
         if first_named < u64::MAX {
             return self.repair(store, first_named).map(|()| Verdict::Repaired);
         }
-        self.check_all_is_there(&found)?;
+        self.check_nothing_missing(&found)?;
         self.check_skipped(&found)?;
-        self.lives_on(store, found).map_err(|why| format!("later: {why}"))?;
+        self.check_still_usable(store, found).map_err(|why| format!("later: {why}"))?;
         Ok(Verdict::Exact)
     }
 
     /// Checks what must hold even if ops are missing.
-    fn check_promises(&self, found: &StoreContents) -> Result<(), String> {
+    fn check_invariants(&self, found: &StoreContents) -> Result<(), String> {
         if (found.identity, &found.control) != (self.whole.identity, &self.whole.control) {
             return Err("another identity or control blob".into());
         }
@@ -150,7 +150,7 @@ impl Oracle {
 
     /// If no ops were reported missing, the log must end where it did before. Frames may be missing only if the
     /// snapshot covers their ops, and only if that was requested or reported.
-    fn check_all_is_there(&self, found: &StoreContents) -> Result<(), String> {
+    fn check_nothing_missing(&self, found: &StoreContents) -> Result<(), String> {
         let gone = self.whole.frames.len().checked_sub(found.frames.len()).ok_or("more frames than there were")?;
         let same = self.whole.frames[gone..] == found.frames && self.whole.last_op == found.last_op;
         let is_covered = self.whole.frames[..gone].iter().all(|frame| frame.last_op() <= snapshot_op(found));
@@ -209,7 +209,7 @@ impl Oracle {
 
     /// After harmless damage, the store must keep working: it reopens with the same contents after more ops are
     /// appended, and after the log's head advances.
-    fn lives_on(&self, store: Store<UndoMedium>, found: StoreContents) -> Result<(), String> {
+    fn check_still_usable(&self, store: Store<UndoMedium>, found: StoreContents) -> Result<(), String> {
         let mut store = store;
         let mut frames = found.frames;
         for round in 0..LATER_OPS {

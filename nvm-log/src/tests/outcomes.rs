@@ -64,7 +64,7 @@ fn an_incomplete_unflushed_tail_is_torn() {
 }
 
 #[test]
-fn a_gap_before_a_whole_frame_is_uncertain_unless_flush_proofs_are_synchronous() {
+fn a_gap_before_an_intact_frame_is_uncertain_unless_flush_proofs_are_synchronous() {
     assert_eq!(torn(&options(), true).0.outcome, Outcome::Uncertain { dropped_bytes: 384 });
     let certain = Options { witness: FlushProofMode::Sync, ..options() };
     assert_eq!(torn(&certain, true).0.outcome, Outcome::Torn { dropped_bytes: 384 });
@@ -157,7 +157,7 @@ fn a_frame_with_a_gap_or_above_the_size_limit_is_refused() {
 /// Some file systems do not report that they are full until a flush, and the data since the previous flush is then
 /// lost.
 #[test]
-fn a_snapshot_without_room_is_forgotten_and_frees_its_space() {
+fn a_snapshot_that_runs_out_of_disk_space_is_discarded_and_frees_its_space() {
     let disk = SimDisk::new(512, Images::default());
     let mut store = Store::format_on(disk.media(), &options(), identity(), SALT).expect("simulated media have room");
     store.append(&Frame { view: 1, first_op: 1, count: 1, ..Frame::default() }).expect("the medium is sound");

@@ -5,7 +5,7 @@ use std::cell::Cell;
 
 use test_size::Random;
 
-use super::fuzz::{SEEDS_MIN, for_a_while};
+use super::fuzz::{SEEDS_MIN, fuzz_until_deadline};
 use super::repairs::{LOG_OFFSET, new};
 use super::run::text;
 use super::{options, skipped};
@@ -14,7 +14,7 @@ use crate::sim::{Sim, SimDisk};
 use crate::{Error, Frame, Options, Outcome, SnapshotMeta, Store, StoreContents};
 
 /// Number of rounds in a history. Each one ends with damage.
-const LIVES: usize = 4;
+const ROUNDS: usize = 4;
 
 /// A store and its expected contents.
 struct History {
@@ -74,7 +74,7 @@ impl History {
     }
 
     /// Flushes everything, damages the log in some places and opens the store again.
-    fn spoil(&mut self, random: &mut Random) -> Result<StoreContents, String> {
+    fn damage_and_reopen(&mut self, random: &mut Random) -> Result<StoreContents, String> {
         self.store.flush().map_err(text)?;
         let log_bytes = self.disk.size(0) - LOG_OFFSET;
         let line_bytes = LINE as usize;
@@ -104,7 +104,7 @@ impl History {
 
     /// Checks that the contents match the expected log after the snapshot, or that missing ops are reported. Returns
     /// the first and last missing op.
-    fn judge(&self, found: &StoreContents) -> Result<Option<(u64, u64)>, String> {
+    fn check_contents(&self, found: &StoreContents) -> Result<Option<(u64, u64)>, String> {
         let named = match &found.outcome {
             Outcome::Corrupt { ranges } => Some((*ranges[0].start(), *ranges[ranges.len() - 1].end())),
             _ => None,
@@ -135,18 +135,18 @@ impl History {
 fn repeated_damage_in_several_places_never_yields_a_wrong_log() {
     let whole = Cell::new(0);
     let repaired = Cell::new(0);
-    let seeds = for_a_while(|random| {
+    let seeds = fuzz_until_deadline(|random| {
         let mut history = History::begin();
-        for _ in 0..LIVES {
+        for _ in 0..ROUNDS {
             for _ in 0..5 + random.index(40) {
                 history.step(random)?;
             }
-            let found = history.spoil(random)?;
-            match history.judge(&found)? {
+            let found = history.damage_and_reopen(random)?;
+            match history.check_contents(&found)? {
                 None => whole.set(whole.get() + 1),
                 Some((first, _)) if history.repair(first) => {
                     let again = history.open(random)?;
-                    if history.judge(&again)?.is_some() {
+                    if history.check_contents(&again)?.is_some() {
                         return Err(format!("repaired, and then {:?}", again.outcome));
                     }
                     repaired.set(repaired.get() + 1);

@@ -42,9 +42,9 @@ proptest! {
             });
             let media = SimDisk::new(64, image.clone()).media();
             let (_, found) = Store::open_on(media, &options()).map_err(|error| TestCaseError::fail(error.to_string()))?;
-            let kept = run.model.explain(&found, run.model.bounds(events)).map_err(TestCaseError::fail)?;
+            let kept = run.model.match_crash_state(&found, run.model.bounds(events)).map_err(TestCaseError::fail)?;
             let mut model = run.model.clone();
-            model.cut_to(kept);
+            model.truncate_to(kept);
             run = Run::open(Tearing::Lines, image, model, run.view + 1, &options()).map_err(TestCaseError::fail)?;
         }
     }

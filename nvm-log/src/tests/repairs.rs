@@ -16,7 +16,7 @@ use crate::{Error, Finding, Frame, Options, Outcome, SnapshotMeta, Store, StoreC
 pub(super) const LOG_OFFSET: usize = 0x1_8000;
 
 /// A closed store, and another member's copy of its frames.
-fn closed(tearing: Tearing, steps: &[Step]) -> Result<(Images, Vec<Frame>), String> {
+fn closed_store(tearing: Tearing, steps: &[Step]) -> Result<(Images, Vec<Frame>), String> {
     let mut run = Run::format(tearing, &options());
     run.steps(steps)?;
     let disk = run.disk.clone();
@@ -29,7 +29,7 @@ fn open(media: &UndoMedia) -> Result<(Store<UndoMedium>, StoreContents), String>
     Store::open_on(media.media(), &options()).map_err(text)
 }
 
-fn ranges(found: &StoreContents) -> &[RangeInclusive<u64>] {
+fn missing_ranges(found: &StoreContents) -> &[RangeInclusive<u64>] {
     match &found.outcome {
         Outcome::Corrupt { ranges } => ranges,
         _ => &[],
@@ -65,7 +65,7 @@ fn workload() -> Vec<Step> {
 /// Damages each line of the log in turn and repairs the log, with every possible crash during the
 /// repair.
 pub(super) fn crash_in_every_repair(tearing: Tearing) -> Result<Count, String> {
-    let (images, frames) = closed(tearing, &workload())?;
+    let (images, frames) = closed_store(tearing, &workload())?;
     let used = images[0][LOG_OFFSET..].iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     let mut count = Count::default();
     let mut repaired = 0;
@@ -83,13 +83,13 @@ pub(super) fn crash_in_every_repair(tearing: Tearing) -> Result<Count, String> {
 /// Returns whether the log needed a repair.
 fn crash_in_repair(media: &UndoMedia, tearing: Tearing, frames: &[Frame], count: &mut Count) -> Result<bool, String> {
     let (mut store, found) = open(media)?;
-    let Some(first) = ranges(&found).first().map(|range| *range.start()) else {
+    let Some(first) = missing_ranges(&found).first().map(|range| *range.start()) else {
         return if found.frames == frames { Ok(false) } else { Err(format!("silent loss: {:?}", found.outcome)) };
     };
     // Ops that a missing truncation dropped may still be there.
     let is_there =
         |frame: &Frame| found.frames.iter().any(|found| found.first_op == frame.first_op && found.body == frame.body);
-    let is_missing = |frame: &Frame| ranges(&found).iter().any(|range| frame.last_op() >= *range.start());
+    let is_missing = |frame: &Frame| missing_ranges(&found).iter().any(|range| frame.last_op() >= *range.start());
     if frames.iter().any(|frame| !is_there(frame) && !is_missing(frame)) {
         return Err(format!("missing frames are not reported: {:?}", found.outcome));
     }
@@ -115,7 +115,7 @@ fn crash_in_repair(media: &UndoMedia, tearing: Tearing, frames: &[Frame], count:
             let savepoint = under_repair.savepoint();
             apply_kept(&under_repair, pieces, keep);
             let again = open(&under_repair).map(|(_, again)| again);
-            under_repair.go_back(savepoint);
+            under_repair.roll_back(savepoint);
             let again = again?;
             let is_repaired = again.outcome == Outcome::Clean && again.frames == frames;
             let is_as_before = again.outcome == found.outcome && again.frames == found.frames;
@@ -141,7 +141,7 @@ fn a_lost_line_keeps_all_other_frames_and_its_repair_is_atomic() {
 pub(super) fn a_start_behind_a_bridge_is_not_used() -> Result<(), String> {
     use Step::{Append, Flush, Snapshot};
     let steps = [Append(1, 30), Append(2, 30), Flush, Snapshot(3), Append(1, 30), Append(1, 30), Flush];
-    let (mut images, frames) = closed(Tearing::Lines, &steps)?;
+    let (mut images, frames) = closed_store(Tearing::Lines, &steps)?;
     for frame in [1, 2] {
         images[0][LOG_OFFSET + 128 * frame + 70] ^= 1;
     }
@@ -163,7 +163,7 @@ pub(super) fn a_start_behind_a_bridge_is_not_used() -> Result<(), String> {
 fn two_gaps_are_reported_as_two_ranges() {
     use Step::{Append, Flush};
     let steps = [Append(2, 30), Append(2, 30), Append(2, 30), Flush, Append(2, 30), Append(2, 30), Flush];
-    let (mut images, frames) = closed(Tearing::Lines, &steps).expect("sound media");
+    let (mut images, frames) = closed_store(Tearing::Lines, &steps).expect("sound media");
     for frame in [1, 3] {
         images[0][LOG_OFFSET + 128 * frame + 70] ^= 1;
     }
@@ -189,7 +189,7 @@ fn damaged_padding_loses_no_op() {
     use Step::{Append, Control, Flush, Snapshot};
     let mut steps = vec![Append(1, 3000); 5];
     steps.extend([Flush, Snapshot(1), Flush, Append(1, 3500), Flush, Control, Append(1, 20), Flush]);
-    let (mut images, frames) = closed(Tearing::Lines, &steps).expect("sound media");
+    let (mut images, frames) = closed_store(Tearing::Lines, &steps).expect("sound media");
     let padding = LOG_OFFSET + 5 * 3072;
     assert_eq!(images[0][padding + 12], 2, "padding lies there");
     images[0][padding..padding + 64].fill(7);
@@ -204,7 +204,7 @@ fn damaged_padding_loses_no_op() {
 fn damage_before_the_snapshots_op_is_left_out() {
     use Step::{Append, Flush, Snapshot};
     let steps = [Append(1, 30), Append(1, 30), Flush, Snapshot(2), Append(1, 30), Flush];
-    let (mut images, _) = closed(Tearing::Lines, &steps).expect("sound media");
+    let (mut images, _) = closed_store(Tearing::Lines, &steps).expect("sound media");
     images[0][LOG_OFFSET + 70] ^= 1;
     let (store, found) = open(&UndoMedia::new(images)).expect("it opens");
     assert_eq!((found.outcome, found.frames.len(), store.head_op()), (Outcome::Clean, 2, 1));
@@ -324,7 +324,7 @@ fn a_truncation_to_before_the_damage_leaves_the_last_op_in_doubt() {
         disk.damage(0, LOG_OFFSET + lines.start * 64..LOG_OFFSET + lines.end * 64, |bytes| bytes.fill(0x55));
     }
     let (_, found) = Store::open_on(disk.media(), &options()).expect("it opens");
-    assert_eq!(ranges(&found).last(), Some(&(2..=2)), "{:?} and {:?}", found.outcome, found.frames);
+    assert_eq!(missing_ranges(&found).last(), Some(&(2..=2)), "{:?} and {:?}", found.outcome, found.frames);
     assert!(found.frames.is_empty(), "{:?}", found.frames);
 }
 

@@ -50,7 +50,7 @@ impl Tearing {
 
     pub(super) fn disk(self, images: Images) -> SimDisk {
         let disk = SimDisk::new(self.unit_bytes(), images);
-        disk.set_gathers(matches!(self, Tearing::Sectors(_)));
+        disk.set_coalescing(matches!(self, Tearing::Sectors(_)));
         disk
     }
 }
@@ -103,7 +103,7 @@ impl Run {
                 let records = self.model.records();
                 let blob = vec![records as u8; 3 + records * 5 % 90];
                 self.store.set_control(&blob).map_err(text)?;
-                self.model.tell(|recorded| recorded.blob = Some(blob));
+                self.model.add_control_record(|recorded| recorded.blob = Some(blob));
                 false
             }
             Step::Flush => {
@@ -111,16 +111,16 @@ impl Run {
                 true
             }
             Step::Snapshot(keep) => self.snapshot(keep)?,
-            Step::Part(bytes) => self.part(bytes)?,
-            Step::Finish(keep) => self.finish(keep)?,
+            Step::Part(bytes) => self.append_snapshot_part(bytes)?,
+            Step::Finish(keep) => self.finish_parts(keep)?,
             Step::Install(ahead, keep) => self.install(ahead, keep)?,
             Step::Reopen => {
-                let bounds = (self.model.acked(), self.model.asked());
+                let bounds = (self.model.acked(), self.model.requested());
                 let (store, found) = Store::open_on(self.disk.media(), &self.options).map_err(text)?;
                 self.store = store;
                 self.parts = None;
-                let kept = self.model.explain(&found, bounds)?;
-                self.model.cut_to(kept);
+                let kept = self.model.match_crash_state(&found, bounds)?;
+                self.model.truncate_to(kept);
                 true
             }
         };
@@ -162,11 +162,11 @@ impl Run {
 
     fn snapshot(&mut self, keep: u64) -> Result<bool, String> {
         self.parts = None;
-        self.part(100 + self.store.last_op() as usize % 7)?;
-        self.finish(keep)
+        self.append_snapshot_part(100 + self.store.last_op() as usize % 7)?;
+        self.finish_parts(keep)
     }
 
-    fn part(&mut self, bytes: usize) -> Result<bool, String> {
+    fn append_snapshot_part(&mut self, bytes: usize) -> Result<bool, String> {
         if self.parts.is_none() {
             let (view, op) = self.store.last_viewstamp();
             let meta = SnapshotMeta { view, op, tag: self.model.records() as u64 };
@@ -180,14 +180,14 @@ impl Run {
         Ok(false)
     }
 
-    fn finish(&mut self, keep: u64) -> Result<bool, String> {
+    fn finish_parts(&mut self, keep: u64) -> Result<bool, String> {
         let Some((meta, data)) = self.parts.take() else { return Ok(false) };
-        self.model.tell(|recorded| recorded.snapshot = Some((meta, data)));
+        self.model.add_control_record(|recorded| recorded.snapshot = Some((meta, data)));
         self.store.finish_snapshot().map_err(text)?;
         self.model.end_step(self.disk.events(), true);
         let released = meta.op.saturating_sub(keep);
         self.store.release_prefix(released).map_err(text)?;
-        self.model.tell(|recorded| recorded.released = recorded.released.max(released));
+        self.model.add_control_record(|recorded| recorded.released = recorded.released.max(released));
         Ok(false)
     }
 
@@ -199,8 +199,9 @@ impl Run {
         if !keep || ahead > 0 {
             self.model.push(LogOp::Drop(meta.op, self.model.records()));
         }
-        self.model
-            .tell(|recorded| (recorded.snapshot, recorded.blob) = (Some((meta, data.clone())), Some(blob.clone())));
+        self.model.add_control_record(|recorded| {
+            (recorded.snapshot, recorded.blob) = (Some((meta, data.clone())), Some(blob.clone()))
+        });
         self.parts = None;
         self.store.begin_snapshot(meta).map_err(text)?;
         self.store.append_snapshot(&data).map_err(text)?;

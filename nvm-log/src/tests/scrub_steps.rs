@@ -53,7 +53,7 @@ fn for_each_backend(test: impl Fn(Store, &Path)) {
 }
 
 #[test]
-fn data_that_is_overwritten_during_a_step_is_a_mismatch_but_no_finding() {
+fn data_overwritten_during_a_step_is_a_mismatch_but_not_a_finding() {
     for_each_backend(|mut store, _| {
         churn(&mut store);
         for part in ["the log", "the snapshot and the control records"] {

@@ -12,7 +12,7 @@ use crate::{Finding, Frame, Outcome, Store};
 const LOG_OFFSET: usize = 0x1_8000;
 
 /// Damages one byte of a medium.
-type Spoil = fn(&SimDisk, usize, usize);
+type DamageFn = fn(&SimDisk, usize, usize);
 
 /// All findings of one round.
 fn whole_round(store: &mut Store<Sim>) -> Vec<Finding> {
@@ -34,7 +34,7 @@ fn frames(run: &Run) -> Vec<Frame> {
 fn a_scrub_finds_any_damage_in_the_newest_snapshot() {
     use Step::{Append, Flush, Snapshot};
     let steps = [Append(2, 30), Flush, Snapshot(1), Append(2, 30), Flush, Snapshot(3), Flush];
-    let spoils: [Spoil; 2] = [
+    let spoils: [DamageFn; 2] = [
         |disk, which, at| disk.damage(which, at..at + 1, |bytes| bytes[0] ^= 1),
         |disk, which, at| disk.make_unreadable(which, at..at + 1),
     ];
@@ -56,7 +56,7 @@ fn a_scrub_finds_any_damage_in_the_newest_snapshot() {
 }
 
 #[test]
-fn rewriting_a_damaged_snapshot_never_risks_the_whole_one() {
+fn rewriting_a_damaged_snapshot_never_risks_the_intact_one() {
     use Step::{Append, Flush, Snapshot};
     let mut run = Run::format(Tearing::Sectors(512), &options());
     let steps = [Append(2, 30), Flush, Snapshot(0), Append(2, 30), Flush, Snapshot(2), Append(1, 30), Flush];

@@ -134,7 +134,7 @@ fn an_opening_after_a_repair_leaves_the_whole_log_readable() {
 }
 
 #[test]
-fn a_damaged_truncation_brings_no_dropped_frame_back() {
+fn a_damaged_truncation_does_not_resurrect_dropped_frames() {
     let mut run = filled(&[], 4);
     run.steps(&[Step::Truncate(2), APPEND, APPEND, APPEND, Step::Flush]).expect("sound media");
     let (view, op) = run.store.last_viewstamp();

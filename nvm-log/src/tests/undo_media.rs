@@ -70,7 +70,7 @@ impl UndoMedia {
     }
 
     /// Undoes all changes since the savepoint.
-    pub(super) fn go_back(&self, savepoint: Savepoint) {
+    pub(super) fn roll_back(&self, savepoint: Savepoint) {
         let state = &mut *self.state.borrow_mut();
         while state.undo.len() > savepoint.0 {
             let Some((which, offset, len, size)) = state.undo.pop() else { break };
@@ -88,7 +88,7 @@ impl UndoMedia {
     /// Makes the pages containing these bytes unreadable until they are overwritten.
     pub(super) fn make_unreadable(&self, which: usize, range: Range<usize>) {
         let state = &mut *self.state.borrow_mut();
-        let range = state.bad_pages.widened(&range, state.images[which].len());
+        let range = state.bad_pages.page_aligned(&range, state.images[which].len());
         state.bad_before.push((state.undo.len(), state.bad_pages.clone()));
         state.store(which, range.start, &vec![0xee; range.len()]);
         state.bad_pages.add(which, &range);

@@ -139,7 +139,7 @@ pub(super) fn everything_together() -> Vec<Step> {
     ]
 }
 
-pub(super) fn laps() -> Vec<Step> {
+pub(super) fn wraparounds() -> Vec<Step> {
     let mut steps = Vec::new();
     for round in 0..8 {
         steps.extend([Append(2, 1500), Append(1, 900), Control, Flush, Append(1, 700 + 64 * round), Flush]);

@@ -17,7 +17,7 @@ const STEPS: usize = 150;
 /// Maximum number of messages in flight. Beyond that, random ones are dropped.
 const NETWORK_MAX: usize = 60;
 /// Number of steps within which a fault-free cluster must decide the next instance.
-const HEALING_STEPS: usize = 400;
+const RECOVERY_STEPS: usize = 400;
 
 struct Record {
     durable: Durable<Plan>,
@@ -178,7 +178,7 @@ impl World {
         if chosen(110) {
             self.deliver_any()
         } else if chosen(58) {
-            self.finish_storing_somewhere(peer)
+            self.finish_any_pending_store(peer)
         } else if chosen(10) {
             self.act(peer, Node::retransmit)
         } else if chosen(2) {
@@ -218,12 +218,12 @@ impl World {
             self.peers[peer].queue.push_back(Record { durable, send, decided });
             Ok(())
         } else {
-            self.leave(peer, send, decided)
+            self.emit_effects(peer, send, decided)
         }
     }
 
     /// Stores the next record of this peer, or of the next one that has any.
-    fn finish_storing_somewhere(&mut self, start: usize) -> Result<(), String> {
+    fn finish_any_pending_store(&mut self, start: usize) -> Result<(), String> {
         let count = self.peers.len();
         let busy = (start..start + count).map(|peer| peer % count).find(|&peer| !self.peers[peer].queue.is_empty());
         busy.map_or(Ok(()), |peer| self.finish_storing(peer))
@@ -232,11 +232,16 @@ impl World {
     fn finish_storing(&mut self, peer: usize) -> Result<(), String> {
         let Some(record) = self.peers[peer].queue.pop_front() else { return Ok(()) };
         self.peers[peer].stored = record.durable;
-        self.leave(peer, record.send, record.decided)
+        self.emit_effects(peer, record.send, record.decided)
     }
 
     /// Sends the messages and publishes the decrees. The invariants are checked here.
-    fn leave(&mut self, peer: usize, send: Vec<(NodeId, Message<Plan>)>, decided: Vec<Plan>) -> Result<(), String> {
+    fn emit_effects(
+        &mut self,
+        peer: usize,
+        send: Vec<(NodeId, Message<Plan>)>,
+        decided: Vec<Plan>,
+    ) -> Result<(), String> {
         for plan in decided {
             self.check_decided(&plan)?;
         }
@@ -401,12 +406,12 @@ impl World {
             return Ok(());
         }
         self.restart(index)?;
-        self.propose_in_ignorance()
+        self.propose_from_non_voter()
     }
 
     /// Makes a node that has not voted propose immediately. It cannot know about a vote that an acceptor has forgotten,
     /// so it would propose a different value.
-    fn propose_in_ignorance(&mut self) -> Result<(), String> {
+    fn propose_from_non_voter(&mut self) -> Result<(), String> {
         let ignorant = self.peers.iter().position(|peer| {
             peer.node.as_ref().is_some_and(|node| node.is_acceptor() && node.durable().vote.is_none())
         });
@@ -432,7 +437,7 @@ impl World {
             self.seen.without_quorum += 1;
             return Ok(());
         }
-        for step in 0..HEALING_STEPS {
+        for step in 0..RECOVERY_STEPS {
             if self.decided.len() as u64 > newest.number {
                 self.seen.healed += 1;
                 return Ok(());

@@ -111,7 +111,7 @@ impl Authority {
     /// # Errors
     /// Returns a one-line message with the cause and the remedy.
     pub fn read(dir: &Path) -> Result<Option<Authority>, String> {
-        let (certificate, key) = pair(dir, AUTHORITY_STEM);
+        let (certificate, key) = cert_and_key_paths(dir, AUTHORITY_STEM);
         let (missing, found) = match (certificate.exists(), key.exists()) {
             (false, false) => return Ok(None),
             (true, false) => (key.display(), certificate.display()),
@@ -147,7 +147,7 @@ impl Authority {
 }
 
 /// The files of a certificate and its key.
-fn pair(dir: &Path, stem: &str) -> (PathBuf, PathBuf) {
+fn cert_and_key_paths(dir: &Path, stem: &str) -> (PathBuf, PathBuf) {
     (dir.join(format!("{stem}.crt")), dir.join(format!("{stem}.key")))
 }
 
@@ -160,7 +160,7 @@ fn write_all(flags: &CertsFlags) -> Result<String, String> {
 
     daemon::files::create_dir(dir, 0o700).map_err(file_error(dir))?;
     for holder in &holders {
-        let (certificate, key) = pair(dir, &holder.file_stem());
+        let (certificate, key) = cert_and_key_paths(dir, &holder.file_stem());
         if let Some(found) = [certificate, key].iter().find(|path| path.exists()) {
             return Err(format!(
                 "{} already exists; to reissue it, first delete both the .crt and the .key file",
@@ -202,7 +202,7 @@ fn write_pair(
     issued: &Issued,
     pending: &mut Vec<(NewFile, PathBuf)>,
 ) -> Result<PathBuf, String> {
-    let (certificate, key) = pair(dir, stem);
+    let (certificate, key) = cert_and_key_paths(dir, stem);
     for (path, text, mode) in [(key, &issued.key, 0o600), (certificate.clone(), &issued.certificate, 0o644)] {
         let file = NewFile::with_content(&path, text.as_bytes(), mode).map_err(file_error(&path))?;
         pending.push((file, path));
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn without_one_file_of_the_ca_nothing_is_written() {
+    fn nothing_is_written_if_one_ca_file_is_missing() {
         for missing in ["ca.key", "ca.crt"] {
             let dir = tempfile::tempdir().expect("a directory");
             write_all(&flags(dir.path(), &[1], &[])).expect("made");
@@ -299,7 +299,7 @@ mod tests {
     }
 
     /// Replaces the CA's certificate with one for the same key that expires in this year.
-    fn end_authority_in(dir: &Path, year: i32) {
+    fn set_ca_expiry_year(dir: &Path, year: i32) {
         let key = rcgen::KeyPair::from_pem(&fs::read_to_string(dir.join("ca.key")).expect("read")).expect("a key");
         let mut params = crate::certificates::authority_params();
         params.not_before = rcgen::date_time_ymd(2000, 1, 1);
@@ -308,13 +308,13 @@ mod tests {
     }
 
     #[test]
-    fn a_ca_that_has_expired_or_has_the_key_of_another_issues_nothing() {
+    fn a_ca_that_is_expired_or_has_a_mismatched_key_issues_nothing() {
         let [dir, other] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
         for dir in [&dir, &other] {
             write_all(&flags(dir.path(), &[], &[])).expect("made");
         }
         fs::copy(dir.path().join("ca.key"), other.path().join("ca.key")).expect("copied");
-        end_authority_in(dir.path(), 2001);
+        set_ca_expiry_year(dir.path(), 2001);
         for (dir, cause) in [(dir, "its certificate has expired"), (other, "its key does not belong")] {
             let line = write_all(&flags(dir.path(), &[1], &["nightly"])).expect_err("refused");
             assert!(line.contains(cause), "{line}");
@@ -323,12 +323,12 @@ mod tests {
     }
 
     #[test]
-    fn a_member_reports_the_end_of_the_ca_that_has_issued_its_certificate_and_of_no_other() {
+    fn a_member_reports_the_expiry_of_its_issuing_ca_only() {
         let [dir, other] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
         for dir in [&dir, &other] {
             write_all(&flags(dir.path(), &[1], &[])).expect("made");
         }
-        end_authority_in(other.path(), 2001);
+        set_ca_expiry_year(other.path(), 2001);
         let both = [&dir, &other].map(|dir| fs::read_to_string(dir.path().join("ca.crt")).expect("read")).concat();
         let check = |dir: &Path| {
             fs::write(dir.join("ca.crt"), &both).expect("written");
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn the_files_of_a_uri_stay_in_the_directory_and_replace_no_others() {
+    fn files_for_a_uri_identity_stay_in_the_directory_and_overwrite_no_others() {
         let dir = tempfile::tempdir().expect("a directory");
         write_all(&flags(dir.path(), &[], &["spiffe://example.org/../Shop", "urn:team:a"])).expect("made");
         for stem in ["spiffe_example.org_.._Shop", "urn_team_a"] {

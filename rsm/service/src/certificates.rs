@@ -13,7 +13,7 @@ pub(crate) const DAY: Duration = Duration::from_secs(24 * 3600);
 const AUTHORITY_DAYS: u32 = 3650;
 /// Certificates are backdated by this much for hosts whose clocks are behind, which is enough for a clock in the wrong
 /// time zone.
-const CLOCK_DIFFERENCE_MAX: Duration = DAY;
+const CLOCK_SKEW_MAX: Duration = DAY;
 /// Name of every CA. Two CAs differ only by their keys.
 const AUTHORITY_NAME: &str = "Plumeria CA";
 
@@ -80,7 +80,7 @@ impl Authority {
             params.subject_alt_names = vec![rcgen::SanType::URI(uri.as_str().try_into()?)];
         }
         params.distinguished_name.push(DnType::CommonName, holder.stem());
-        valid(&mut params, until);
+        set_validity(&mut params, until);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
         if matches!(holder, Holder::Member(..)) {
@@ -116,14 +116,14 @@ pub(crate) fn authority_params() -> CertificateParams {
     params.distinguished_name.push(DnType::CommonName, AUTHORITY_NAME);
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    valid(&mut params, SystemTime::now() + AUTHORITY_DAYS * DAY);
+    set_validity(&mut params, SystemTime::now() + AUTHORITY_DAYS * DAY);
     params
 }
 
-fn valid(params: &mut CertificateParams, until: SystemTime) {
+fn set_validity(params: &mut CertificateParams, until: SystemTime) {
     let at = |time: SystemTime| {
         rcgen::date_time_ymd(1970, 1, 1) + time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default()
     };
     params.not_after = at(until);
-    params.not_before = at(until.min(SystemTime::now()) - CLOCK_DIFFERENCE_MAX);
+    params.not_before = at(until.min(SystemTime::now()) - CLOCK_SKEW_MAX);
 }

@@ -32,30 +32,30 @@ use crate::{ConnectionCounters, Member, NetworkThreads, TurnedAway};
 /// Maximum number of client connections, if the open file limit allows that many. Each uses about 20 KiB of memory.
 const CLIENT_CONNECTIONS_MAX: usize = 250_000;
 /// Extra connections beyond that limit, for members and for telling clients that the member is full.
-const CONNECTIONS_ABOVE: usize = 256;
+const EXTRA_CONNECTIONS: usize = 256;
 /// File descriptors reserved for everything but accepted connections: the store, listener, runtime, and links to other
 /// members.
 const DESCRIPTORS_RESERVED: usize = 64;
 /// A member accepts spare connections up to this many sixteenths of its client connection limit.
-const SPARES_TAKEN_SIXTEENTHS: usize = 12;
-/// Above this many sixteenths, it closes spare connections until it is back at [`SPARES_TAKEN_SIXTEENTHS`]. The lowest
+const SPARE_ACCEPT_SIXTEENTHS: usize = 12;
+/// Above this many sixteenths, it closes spare connections until it is back at [`SPARE_ACCEPT_SIXTEENTHS`]. The lowest
 /// limit at which other connections are rejected is [`forwarded_max`], at 14.
-const SPARES_KEPT_SIXTEENTHS: usize = 13;
+const SPARE_EVICT_SIXTEENTHS: usize = 13;
 /// The same threshold for a caller that has not presented a certificate yet, and so may be untrusted.
-const SPARES_KEPT_FROM_STRANGERS_SIXTEENTHS: usize = 14;
+const SPARE_EVICT_UNTRUSTED_SIXTEENTHS: usize = 14;
 /// How long a member with a stuck replica thread may hold back a welcome. A client keeps dialling while it waits for
 /// one, but pauses after a rejection. No client waits longer than this.
-pub const STUCK_WELCOME_MAX: Duration = Duration::from_secs(10);
+pub const WELCOME_DELAY_MAX: Duration = Duration::from_secs(10);
 /// Maximum number of connections accepted before yielding to other tasks. When all clients reconnect, the requests from
 /// one group can share a flush, but a larger group would delay messages from other members.
-const ACCEPTS_AT_ONCE: u64 = 8;
+const ACCEPT_BATCH_MAX: u64 = 8;
 /// The same with TLS. Clients then wait in the handshake queue, and a member must not be stuck behind them in the
 /// kernel's accept queue.
-const TLS_ACCEPTS_AT_ONCE: u64 = 64;
+const TLS_ACCEPT_BATCH_MAX: u64 = 64;
 /// How long to pause after failing to accept a connection, for example for lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Minimum interval between log lines about rejected connections, so that untrusted callers cannot fill the disk.
-const REFUSAL_LINE_MIN: Duration = Duration::from_secs(1);
+const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How an application handles its clients' connections.
 pub trait Clients: Send + Sync + 'static {
@@ -89,7 +89,7 @@ pub trait Clients: Send + Sync + 'static {
 }
 
 /// State shared by all connections.
-pub(crate) struct Edge<C> {
+pub(crate) struct ServerState<C> {
     handle: Handle,
     watch: Arc<MemberWatch>,
     counters: Arc<ConnectionCounters>,
@@ -105,7 +105,7 @@ pub(crate) struct Edge<C> {
 }
 
 /// Counts as one of the open connections until it is dropped.
-struct CountedConnection<C>(Arc<Edge<C>>);
+struct CountedConnection<C>(Arc<ServerState<C>>);
 
 impl<C> Drop for CountedConnection<C> {
     fn drop(&mut self) {
@@ -122,7 +122,7 @@ pub fn connections_max() -> usize {
 /// descriptors for connections to and from other members, and for telling clients that the member is full.
 fn clients_max(descriptors: Option<u64>) -> usize {
     let descriptors = descriptors.and_then(|descriptors| usize::try_from(descriptors).ok()).unwrap_or(usize::MAX);
-    let left = descriptors.saturating_sub(CONNECTIONS_ABOVE + DESCRIPTORS_RESERVED);
+    let left = descriptors.saturating_sub(EXTRA_CONNECTIONS + DESCRIPTORS_RESERVED);
     left.max(descriptors / 2).min(CLIENT_CONNECTIONS_MAX)
 }
 
@@ -135,7 +135,7 @@ enum Port {
 }
 
 /// Accepts connections until the replica stops or the task is dropped. Either one also closes the connections.
-pub(crate) async fn accept_all<C: Clients>(own: Listener, forwarding: Option<Listener>, edge: Arc<Edge<C>>) {
+pub(crate) async fn accept_all<C: Clients>(own: Listener, forwarding: Option<Listener>, edge: Arc<ServerState<C>>) {
     tokio::select! {
         () = edge.watch.follow(&edge.handle) => {}
         () = accept(&own, Port::Own, &edge) => {}
@@ -145,14 +145,14 @@ pub(crate) async fn accept_all<C: Clients>(own: Listener, forwarding: Option<Lis
 }
 
 /// Accepts connections on one socket, and spawns a task for each. Dropping the future aborts these tasks.
-async fn accept<C: Clients>(listener: &Listener, port: Port, edge: &Arc<Edge<C>>) {
+async fn accept<C: Clients>(listener: &Listener, port: Port, edge: &Arc<ServerState<C>>) {
     let mut connections = JoinSet::new();
     // Members connect only to the main port, so only that port may use their reserved connections.
     let open_max = match port {
-        Port::Own => edge.clients_max + CONNECTIONS_ABOVE,
+        Port::Own => edge.clients_max + EXTRA_CONNECTIONS,
         Port::Forwarding => edge.clients_max,
     };
-    let accepts_at_once = if edge.tls.is_some() { TLS_ACCEPTS_AT_ONCE } else { ACCEPTS_AT_ONCE };
+    let accepts_at_once = if edge.tls.is_some() { TLS_ACCEPT_BATCH_MAX } else { ACCEPT_BATCH_MAX };
 
     for number in 1..=u64::MAX {
         let connection = match listener.accept().await {
@@ -212,7 +212,7 @@ async fn serve<C: Clients>(
     if let Some(reason) = edge.reason_to_decline(wanted, port) {
         return Box::pin(connection.decline(edge.tls.is_some(), &reason)).await;
     }
-    edge.make_room(SPARES_KEPT_FROM_STRANGERS_SIXTEENTHS).await;
+    edge.make_room(SPARE_EVICT_UNTRUSTED_SIXTEENTHS).await;
 
     if let Some(problem) = connection.balancer_mistake() {
         // A misconfigured load balancer sends HTTP or the PROXY protocol, so log that mistake. Such a connection always
@@ -234,7 +234,7 @@ async fn serve<C: Clients>(
     } else if port == Port::Forwarding && !connection.is_forwarded() {
         // A connection is forwarded at most once, and not at all if it asks for this member.
         if wanted.is_none() {
-            edge.make_room(SPARES_KEPT_SIXTEENTHS).await;
+            edge.make_room(SPARE_EVICT_SIXTEENTHS).await;
             // `None` means that the relay has finished, or that there was no room for it. The future is boxed so that
             // other connections' tasks do not pay for a relay's memory.
             let Some(unsent) = Box::pin(edge.forward(connection)).await else { return };
@@ -261,7 +261,7 @@ async fn serve<C: Clients>(
     };
     if hello.role != Role::Peer {
         if wanted.is_none() {
-            edge.make_room(SPARES_KEPT_SIXTEENTHS).await;
+            edge.make_room(SPARE_EVICT_SIXTEENTHS).await;
         }
         return edge.serve_client(connection, &peer, &hello).await;
     }
@@ -289,9 +289,9 @@ async fn wait_for_first_message(connection: &mut Connection) -> Result<Option<Wa
     connection.peek_wanted().await
 }
 
-impl<C: Clients> Edge<C> {
+impl<C: Clients> ServerState<C> {
     pub(crate) fn new(member: &Member, tls: Option<Tls>, clients: Arc<C>) -> Self {
-        Edge {
+        ServerState {
             handle: member.handle().clone(),
             watch: Arc::clone(member.watch()),
             counters: Arc::clone(member.counters()),
@@ -334,8 +334,8 @@ impl<C: Clients> Edge<C> {
         if !wanted.contains(member.0) {
             return Some(format!("member {member} is not one of the requested members"));
         }
-        if self.open.load(Ordering::Relaxed) > self.sixteenths(SPARES_TAKEN_SIXTEENTHS) {
-            self.on_spares_turned_away(1);
+        if self.open.load(Ordering::Relaxed) > self.sixteenths(SPARE_ACCEPT_SIXTEENTHS) {
+            self.on_spares_rejected(1);
             return Some(format!("member {member} has no room for a spare connection"));
         }
         None
@@ -347,9 +347,9 @@ impl<C: Clients> Edge<C> {
         if open <= self.sixteenths(kept_sixteenths) {
             return;
         }
-        let closed = self.clients.close_spares(open - self.sixteenths(SPARES_TAKEN_SIXTEENTHS));
+        let closed = self.clients.close_spares(open - self.sixteenths(SPARE_ACCEPT_SIXTEENTHS));
         if closed > 0 {
-            self.on_spares_turned_away(closed);
+            self.on_spares_rejected(closed);
         }
         // A connection counts until its own task has run.
         tokio::task::yield_now().await;
@@ -360,12 +360,12 @@ impl<C: Clients> Edge<C> {
         self.clients_max * count / 16
     }
 
-    fn on_spares_turned_away(&self, count: usize) {
+    fn on_spares_rejected(&self, count: usize) {
         for _ in 0..count {
             self.counters.turned_away(TurnedAway::Spare);
         }
         if self.may_log_refusal() {
-            let most = self.sixteenths(SPARES_TAKEN_SIXTEENTHS);
+            let most = self.sixteenths(SPARE_ACCEPT_SIXTEENTHS);
             tracing::warn!(
                 most,
                 "failover may be slower, because there are too many connections for every client to keep a spare \
@@ -464,7 +464,7 @@ impl<C: Clients> Edge<C> {
     fn may_log_refusal(&self) -> bool {
         let mut last = self.last_refusal.lock();
         let now = Instant::now();
-        let is_due = last.is_none_or(|last| now - last >= REFUSAL_LINE_MIN);
+        let is_due = last.is_none_or(|last| now - last >= REFUSAL_LOG_INTERVAL);
         if is_due {
             *last = Some(now);
         }
@@ -516,7 +516,7 @@ impl<C: Clients> Edge<C> {
     async fn serve_client(&self, mut connection: Connection, peer: &str, hello: &Hello) {
         let running = tokio::select! {
             biased;
-            running = self.watch.check_not_stuck(&self.handle, STUCK_WELCOME_MAX) => running,
+            running = self.watch.check_not_stuck(&self.handle, WELCOME_DELAY_MAX) => running,
             // A client sends nothing before the welcome, so it has given up.
             _ = connection.read_u8() => return,
         };

@@ -74,7 +74,7 @@ mod tests {
     use crate::program::tests::PROGRAM;
 
     #[test]
-    fn directories_that_are_made_at_the_same_moment_have_different_names() {
+    fn directories_created_at_the_same_time_have_different_names() {
         let make = || (0..200).map(|_| DataDir::new(&PROGRAM, "TMPDIR", None)).collect::<Result<Vec<_>, _>>();
         std::thread::scope(|scope| {
             let threads: Vec<_> = (0..4).map(|_| scope.spawn(make)).collect();

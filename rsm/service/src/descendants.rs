@@ -22,12 +22,12 @@ pub(crate) struct Descendants(Vec<Pid>);
 impl Descendants {
     /// Call this while the shell is running, because its children are reparented when it exits.
     pub(crate) fn of(shell: Pid) -> Self {
-        let Some(group) = group_of_running(shell) else { return Descendants(Vec::new()) };
+        let Some(group) = group_if_running(shell) else { return Descendants(Vec::new()) };
         let mut found = Vec::new();
         let mut parents = vec![shell];
         while let Some(parent) = parents.pop() {
             for child in children(parent) {
-                if group_of_running(child) == Some(group) {
+                if group_if_running(child) == Some(group) {
                     found.push(child);
                     parents.push(child);
                 }
@@ -42,7 +42,7 @@ impl Descendants {
         let deadline = Instant::now() + timeout;
         while !self.0.is_empty() && Instant::now() < deadline {
             sleep(POLL).await;
-            self.0.retain(|process| group_of_running(*process).is_some());
+            self.0.retain(|process| group_if_running(*process).is_some());
         }
         self.signal(Signal::KILL);
     }
@@ -67,7 +67,7 @@ fn children(parent: Pid) -> Vec<Pid> {
 }
 
 /// The process group id, or `None` if the process has exited.
-fn group_of_running(process: Pid) -> Option<i32> {
+fn group_if_running(process: Pid) -> Option<i32> {
     let stat = Stat::read(process)?;
     if matches!(stat.state, 'Z' | 'X') { None } else { Some(stat.group) }
 }

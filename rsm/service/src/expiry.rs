@@ -11,10 +11,10 @@ use wire::Tls;
 use crate::certificates::DAY;
 
 /// Warnings begin at most this long before expiry. `contrib/prometheus/alerts.yaml` uses the same rule.
-const NOTICE_MAX: Duration = DAY.saturating_mul(30);
+const WARNING_PERIOD_MAX: Duration = DAY.saturating_mul(30);
 /// Warnings begin no earlier than the last quarter of the validity period, because automatic renewal tools act before
 /// then.
-const NOTICE_PART: u32 = 4;
+const WARNING_PERIOD_DIVISOR: u32 = 4;
 /// Interval between repeats of the same warning.
 const WARNING_INTERVAL: Duration = DAY;
 /// Interval between checks of the clock.
@@ -30,7 +30,7 @@ pub(crate) fn check(tls: &Tls) -> Result<(), String> {
 }
 
 /// Logs a daily warning while the certificate is about to expire or has expired.
-pub(crate) async fn warn_in_advance(tls: Tls) {
+pub(crate) async fn warn_about_expiry(tls: Tls) {
     let mut logged: Option<(String, Instant)> = None;
     loop {
         let is_new =
@@ -46,7 +46,8 @@ pub(crate) async fn warn_in_advance(tls: Tls) {
 fn warning(validity: &RangeInclusive<SystemTime>, is_authority: bool, now: SystemTime) -> Option<String> {
     let end = *validity.end();
     let Ok(left) = end.duration_since(now) else { return Some(expired(end, is_authority)) };
-    let notice = NOTICE_MAX.min(end.duration_since(*validity.start()).unwrap_or_default() / NOTICE_PART);
+    let notice =
+        WARNING_PERIOD_MAX.min(end.duration_since(*validity.start()).unwrap_or_default() / WARNING_PERIOD_DIVISOR);
     (left < notice).then(|| {
         let end = humantime::format_rfc3339_seconds(end);
         if is_authority {
@@ -71,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn warnings_begin_30_days_before_the_end_or_in_the_last_quarter_of_a_short_validity() {
+    fn warnings_begin_30_days_before_expiry_or_in_the_last_quarter_of_a_short_validity() {
         let day = |number: u32| SystemTime::UNIX_EPOCH + number * DAY;
         for (days, last_quiet) in [(365, 335), (8, 6)] {
             let on = |number| warning(&(day(0)..=day(days)), false, day(number));

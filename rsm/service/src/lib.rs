@@ -60,10 +60,10 @@ mod telemetry;
 pub use daemon::families;
 pub use daemon::metrics::{Family, Page};
 
-pub use crate::calls::{Arrival, Call, LargePlace, LongPolls, Responder, Shortcut, no_shortcut, serve_calls};
+pub use crate::calls::{Arrival, Call, LargeResponsePermit, LongPolls, Responder, Shortcut, no_shortcut, serve_calls};
 pub use crate::certificate_files::CertsFlags;
 pub use crate::certificate_files::client_name;
-pub use crate::connections::{Clients, STUCK_WELCOME_MAX, connections_max};
+pub use crate::connections::{Clients, WELCOME_DELAY_MAX, connections_max};
 pub use crate::data_dir::DataDir;
 pub use crate::forwarding::forwarded_max;
 pub use crate::member::{Member, MemberSettings, ServeError};

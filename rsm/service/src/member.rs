@@ -14,12 +14,12 @@ use tokio::runtime;
 use tokio::task::JoinSet;
 use wire::{Endpoint, Listener};
 
-use crate::connections::{Edge, accept_all};
+use crate::connections::{ServerState, accept_all};
 use crate::credentials::watch_files;
-use crate::expiry::warn_in_advance;
+use crate::expiry::warn_about_expiry;
 use crate::status::MemberWatch;
 use crate::store_files::StoreFiles;
-use crate::telemetry::metrics::{Probe, answer_all};
+use crate::telemetry::metrics::{Probe, serve_requests};
 use crate::{Clients, Collector, ConnectionCounters, Families, LogFormat, NetworkThreads, Program};
 
 /// Settings of a member.
@@ -99,7 +99,7 @@ impl MemberSettings {
     pub fn check_listen(&self, listen: &Endpoint) -> Result<(), ServeError> {
         match listen {
             Endpoint::Tcp(text) => {
-                text.parse().map_or(Ok(()), |address| check_reach(address, self.allows_other_hosts()))
+                text.parse().map_or(Ok(()), |address| check_exposure(address, self.allows_other_hosts()))
             }
             Endpoint::Unix(_) => Ok(()),
         }
@@ -160,7 +160,7 @@ impl Member {
         let address = listener.address();
         // One address that other hosts can reach is enough.
         if let Some(bound) = listener.addresses().min_by_key(|address| address.ip().is_loopback())
-            && let Some(warning) = reach_warning(&listen, bound, &node_settings.members)
+            && let Some(warning) = reachability_warning(&listen, bound, &node_settings.members)
         {
             tracing::warn!("{warning}");
         }
@@ -181,7 +181,7 @@ impl Member {
         });
         let mut tasks = JoinSet::new();
         if let Some(listener) = metrics_listener {
-            tasks.spawn(answer_all(listener, Arc::clone(&probe)));
+            tasks.spawn(serve_requests(listener, Arc::clone(&probe)));
         }
 
         let (files, node, handle) = open_store(node_settings, application).await?;
@@ -195,9 +195,9 @@ impl Member {
         member.spawn(watch_files(tls.clone(), Arc::clone(&clients)));
         // The operator gets a daily warning when the certificate is about to expire.
         if let Some(tls) = &tls {
-            member.spawn(warn_in_advance(tls.clone()));
+            member.spawn(warn_about_expiry(tls.clone()));
         }
-        member.spawn(accept_all(listener, forward_listener, Arc::new(Edge::new(&member, tls, clients))));
+        member.spawn(accept_all(listener, forward_listener, Arc::new(ServerState::new(&member, tls, clients))));
 
         let Member { handle, watch, .. } = &member;
         let mode = watch.mode();
@@ -278,11 +278,11 @@ async fn open_store(
 async fn bind(endpoint: &Endpoint, anywhere: bool) -> Result<Listener, ServeError> {
     let listener = Listener::bind(endpoint).await;
     let listener = listener.map_err(|error| ServeError::Listen { endpoint: endpoint.clone(), error })?;
-    listener.addresses().try_for_each(|address| check_reach(address, anywhere))?;
+    listener.addresses().try_for_each(|address| check_exposure(address, anywhere))?;
     Ok(listener)
 }
 
-fn check_reach(address: SocketAddr, anywhere: bool) -> Result<(), ServeError> {
+fn check_exposure(address: SocketAddr, anywhere: bool) -> Result<(), ServeError> {
     if address.ip().is_loopback() || anywhere { Ok(()) } else { Err(ServeError::NotLoopback { address }) }
 }
 
@@ -308,7 +308,7 @@ fn host(endpoint: &Endpoint) -> Option<String> {
 
 /// Returns a warning if the member list has a wildcard address such as 0.0.0.0. Other hosts cannot
 /// connect to it.
-pub(crate) fn list_warning(members: &[(MemberId, Endpoint, Kind)]) -> Option<String> {
+pub(crate) fn wildcard_address_warning(members: &[(MemberId, Endpoint, Kind)]) -> Option<String> {
     let is_wildcard = |endpoint: &Endpoint| host(endpoint).is_some_and(|host| host == "0.0.0.0" || host == "[::]");
     let (id, endpoint, _) = members.iter().find(|(_, endpoint, _)| is_wildcard(endpoint))?;
     (members.len() > 1).then(|| {
@@ -322,8 +322,12 @@ pub(crate) fn list_warning(members: &[(MemberId, Endpoint, Kind)]) -> Option<Str
 /// Returns a warning if other hosts cannot reach a member, either because the member list has a wildcard address, or
 /// because this member's host name resolves to a loopback address on its own host. Debian and Ubuntu put such a line in
 /// /etc/hosts.
-fn reach_warning(listen: &Endpoint, bound: SocketAddr, members: &[(MemberId, Endpoint, Kind)]) -> Option<String> {
-    if let Some(warning) = list_warning(members) {
+fn reachability_warning(
+    listen: &Endpoint,
+    bound: SocketAddr,
+    members: &[(MemberId, Endpoint, Kind)],
+) -> Option<String> {
+    if let Some(warning) = wildcard_address_warning(members) {
         return Some(warning);
     }
 
@@ -346,7 +350,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_late_name_or_address_is_temporary_and_an_address_in_use_is_not() {
+    fn an_unresolved_name_or_unassigned_address_is_transient_but_an_address_in_use_is_not() {
         let is_temporary = |error| {
             let endpoint = "host:7101".parse().expect("an endpoint");
             ServeError::Listen { endpoint, error }.is_temporary()
@@ -366,7 +370,7 @@ mod tests {
             let endpoint = |text: &str| text.parse::<Endpoint>().expect("an endpoint");
             let members =
                 [(MemberId(1), endpoint(listen), Kind::Replica), (MemberId(2), endpoint(others), Kind::Replica)];
-            reach_warning(&endpoint(listen), bound.parse().expect("an address"), &members)
+            reachability_warning(&endpoint(listen), bound.parse().expect("an address"), &members)
         };
         let line = warning("db-1:7101", "127.0.1.1:7101", "db-2:7101").expect("a warning");
         assert!(line.contains("db-1 resolves to 127.0.1.1 on this host"), "{line}");

@@ -14,7 +14,7 @@ use futures::future::join_all;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
-use crate::program::single_threaded;
+use crate::program::single_threaded_runtime;
 
 /// Maximum number of connections on the member's own runtime when there are network threads.
 const HOME_CONNECTIONS: usize = 12;
@@ -38,7 +38,7 @@ impl NetworkThreads {
             let (end, ended) = oneshot::channel();
             let (started, handle) = std::sync::mpsc::channel();
             // The thread builds its own runtime, because a runtime must not be dropped from within a task.
-            std::thread::Builder::new().name("network".into()).spawn(move || match single_threaded() {
+            std::thread::Builder::new().name("network".into()).spawn(move || match single_threaded_runtime() {
                 Ok(runtime) => drop(started.send(Ok(runtime.handle().clone())).map(|()| runtime.block_on(ended))),
                 Err(error) => drop(started.send(Err(error))),
             })?;
@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_first_connections_stay_at_home_and_the_others_are_spread_evenly() {
+    async fn the_first_connections_use_the_members_own_runtime_and_the_rest_are_spread_evenly() {
         let threads = NetworkThreads::start(3).expect("threads");
         let mut chosen: Vec<_> = (0..HOME_CONNECTIONS + 6).map(|_| threads.choose()).collect();
         assert!(threads.0.others.iter().all(|(runtime, _)| connections(runtime) == 2));

@@ -24,7 +24,7 @@ use crate::{DataDir, Program, StopSignals, say};
 /// The environment variable that holds the parent's process id. The processes must not outlive their parent.
 const PARENT: &str = "PARENT";
 /// Environment variables that are meant for a single member. They are removed, because all members would inherit them.
-const OF_ONE_MEMBER: [&str; 11] = [
+const PER_MEMBER_VARIABLES: [&str; 11] = [
     "CONFIG",
     "LISTEN",
     "FORWARD_LISTEN",
@@ -116,7 +116,7 @@ impl Processes {
             if process.program != self.own {
                 command.arg0(process.program.name);
             }
-            for name in OF_ONE_MEMBER {
+            for name in PER_MEMBER_VARIABLES {
                 command.env_remove(process.program.variable(name));
             }
             command
@@ -147,7 +147,7 @@ impl Processes {
         let mut processes = self.processes.iter_mut().enumerate();
         let ended = processes.find_map(|(index, process)| match process.child.as_mut()?.try_wait() {
             Ok(None) => None,
-            Ok(Some(status)) => Some((index, how_it_ended(status))),
+            Ok(Some(status)) => Some((index, describe_exit(status))),
             Err(error) => Some((index, error.to_string())),
         });
         let Some((index, how)) = ended else { return Ok(()) };
@@ -189,8 +189,8 @@ impl Processes {
         loop {
             let event = tokio::select! {
                 status = signals.next() => Event::Signal(status),
-                ended = exec_end(exec.as_mut()) => Event::Exec(ended),
-                (index, how) = self.next_death() => Event::Died(index, how),
+                ended = wait_for_exec(exec.as_mut()) => Event::Exec(ended),
+                (index, how) = self.wait_for_next_exit() => Event::Died(index, how),
             };
             match event {
                 // Without a command, a signal is the normal way to stop.
@@ -199,17 +199,17 @@ impl Processes {
                     stop_shell(&mut exec).await;
                     return Ok(status);
                 }
-                Event::Exec(ended) => return ended.map(exit_of).map_err(|error| format!("--exec: {error}")),
-                Event::Died(index, how) => self.on_death(index, &how, restart).await?,
+                Event::Exec(ended) => return ended.map(shell_exit_code).map_err(|error| format!("--exec: {error}")),
+                Event::Died(index, how) => self.on_exit(index, &how, restart).await?,
             }
         }
     }
 
     /// Waits for the next process to exit, and returns its index and how it exited.
-    pub async fn next_death(&mut self) -> (usize, String) {
+    pub async fn wait_for_next_exit(&mut self) -> (usize, String) {
         let waits = self.processes.iter_mut().enumerate().filter_map(|(index, process)| {
             let child = process.child.as_mut()?;
-            Some(async move { (index, child.wait().await.map_or_else(|error| error.to_string(), how_it_ended)) })
+            Some(async move { (index, child.wait().await.map_or_else(|error| error.to_string(), describe_exit)) })
         });
         match waits.collect::<FuturesUnordered<_>>().next().await {
             Some(death) => death,
@@ -217,11 +217,11 @@ impl Processes {
         }
     }
 
-    /// Reports the result of [`Processes::next_death`], and restarts the process if `restart` is set.
+    /// Reports the result of [`Processes::wait_for_next_exit`], and restarts the process if `restart` is set.
     ///
     /// # Errors
     /// Returns a one-line reason if the process cannot be started.
-    pub async fn on_death(&mut self, index: usize, how: &str, restart: bool) -> Result<(), String> {
+    pub async fn on_exit(&mut self, index: usize, how: &str, restart: bool) -> Result<(), String> {
         self.processes[index].child = None;
         let name = &self.processes[index].name;
         if restart {
@@ -244,7 +244,7 @@ impl Processes {
     ///
     /// # Errors
     /// Returns a one-line reason if the process cannot be started.
-    pub fn start_again(&mut self, index: usize) -> Result<(), String> {
+    pub fn restart_if_stopped(&mut self, index: usize) -> Result<(), String> {
         let runs = self.processes[index].child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)));
         if runs { Ok(()) } else { self.spawn(index) }
     }
@@ -276,7 +276,7 @@ impl Program {
 
     /// If [`Processes`] started this process, makes the system terminate it when its parent dies. Returns false if the
     /// parent is already dead.
-    pub fn stay_with_parent(&self) -> bool {
+    pub fn exit_with_parent(&self) -> bool {
         let parent = std::env::var(self.variable(PARENT)).ok().and_then(|parent| parent.parse::<i32>().ok());
         let Some(parent) = parent else { return true };
         if let Err(error) = daemon::platform::signal_at_end_of_parent(Signal::TERM) {
@@ -331,7 +331,7 @@ async fn stop_child(child: &mut Child) {
     }
 }
 
-async fn exec_end(exec: Option<&mut Child>) -> io::Result<ExitStatus> {
+async fn wait_for_exec(exec: Option<&mut Child>) -> io::Result<ExitStatus> {
     match exec {
         Some(child) => child.wait().await,
         None => std::future::pending().await,
@@ -343,7 +343,7 @@ fn last_line(log: &Path) -> String {
     text.lines().last().unwrap_or("nothing was logged").to_owned()
 }
 
-fn how_it_ended(status: ExitStatus) -> String {
+fn describe_exit(status: ExitStatus) -> String {
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exited with status {code}"),
         (None, Some(signal)) => format!("was killed by signal {signal}"),
@@ -352,7 +352,7 @@ fn how_it_ended(status: ExitStatus) -> String {
 }
 
 /// Converts an exit status to the code that a shell would report for it.
-fn exit_of(status: ExitStatus) -> ExitCode {
+fn shell_exit_code(status: ExitStatus) -> ExitCode {
     let code = status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or(0));
     ExitCode::from(u8::try_from(code).unwrap_or(u8::MAX))
 }

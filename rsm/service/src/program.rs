@@ -83,7 +83,7 @@ impl Program {
 
     /// Runs the application's work on one thread, and returns its exit status.
     pub fn run(&self, work: impl Future<Output = ExitCode>) -> ExitCode {
-        let runtime = match single_threaded() {
+        let runtime = match single_threaded_runtime() {
             Ok(runtime) => runtime,
             Err(error) => return self.complain(&format!("cannot start the async runtime: {error}")),
         };
@@ -96,7 +96,7 @@ impl Program {
 }
 
 /// A runtime for one of a member's threads.
-pub(crate) fn single_threaded() -> std::io::Result<tokio::runtime::Runtime> {
+pub(crate) fn single_threaded_runtime() -> std::io::Result<tokio::runtime::Runtime> {
     // Tasks woken by the replica thread have replies to send. By default, the runtime would run 30 other tasks for each
     // of them.
     tokio::runtime::Builder::new_current_thread().global_queue_interval(2).enable_all().build()
@@ -132,7 +132,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn help_texts_have_the_names_of_the_program() {
+    fn help_texts_use_the_programs_names() {
         let help = PROGRAM.command::<Flags>().render_long_help().to_string();
         let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
         for expected in ["[env: COUNTER_ID]", "[default: numbers]", "[default: 64]", "Which failures the sums survive"]

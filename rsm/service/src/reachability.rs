@@ -26,7 +26,7 @@ type Store = (MemberId, Incarnation);
 #[derive(Debug, Default)]
 pub(crate) struct Reachability {
     connections: BTreeMap<Store, Connections>,
-    owed: BTreeMap<MemberId, OwedAck>,
+    owed: BTreeMap<MemberId, PendingAck>,
 }
 
 #[derive(Debug, Default)]
@@ -38,7 +38,7 @@ struct Connections {
 
 /// A member has not acknowledged the end of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct OwedAck {
+struct PendingAck {
     /// Last op that it has acknowledged.
     acked_op: u64,
     /// When that op last changed.
@@ -66,7 +66,7 @@ impl Reachability {
     pub(crate) fn acknowledged(&mut self, now: Duration, last_op: u64, acked_ops: &BTreeMap<MemberId, u64>) {
         let owed = acked_ops.iter().filter(|(_, acked_op)| **acked_op < last_op).map(|(&member, &acked_op)| {
             let before = self.owed.get(&member).filter(|before| before.acked_op == acked_op);
-            (member, before.copied().unwrap_or(OwedAck { acked_op, since: now }))
+            (member, before.copied().unwrap_or(PendingAck { acked_op, since: now }))
         });
         self.owed = owed.collect();
     }

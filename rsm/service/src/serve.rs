@@ -19,7 +19,7 @@ use wire::Endpoint;
 use crate::control;
 use crate::private_files::{make_new_files_private, warn_if_public};
 use crate::service_manager::ServiceManager;
-use crate::signals::survive_hang_ups;
+use crate::signals::survive_sighup;
 use crate::telemetry::logging::FILTER;
 use crate::telemetry::metrics::status_text;
 use crate::telemetry::spans::Spans;
@@ -32,14 +32,14 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// needs an operator.
 const BOOT_DELAY_MAX: Duration = Duration::from_secs(60);
 /// Interval between log lines about failed attempts.
-const RETRY_LINE_INTERVAL: Duration = Duration::from_secs(60);
+const RETRY_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// Interval between checks of the member's status.
 const STATUS_INTERVAL: Duration = Duration::from_millis(200);
 /// How long to wait before logging that the member is not serving. Startup or a change of primary is usually faster
 /// than this.
-const NOT_SERVING_MIN: Duration = Duration::from_secs(10);
+const NOT_SERVING_LOG_DELAY: Duration = Duration::from_secs(10);
 /// The same for a member without a cluster. Its operator is probably watching, and has a command to run.
-const WITHOUT_CLUSTER_MIN: Duration = Duration::from_secs(2);
+const NO_CLUSTER_LOG_DELAY: Duration = Duration::from_secs(2);
 
 impl Program {
     /// Starts logging, then runs a member until a signal stops it or it cannot continue, and returns the process's exit
@@ -51,7 +51,7 @@ impl Program {
         obstacle: impl AsyncFnMut() -> Option<String>,
         start: impl AsyncFnMut() -> Result<Member, ServeError>,
     ) -> ExitCode {
-        let signals = match survive_hang_ups().and_then(|()| StopSignals::new()) {
+        let signals = match survive_sighup().and_then(|()| StopSignals::new()) {
             Ok(signals) => signals,
             Err(line) => return self.complain(&line),
         };
@@ -77,11 +77,11 @@ impl Program {
         daemon::http::raise_file_limit();
         warn_if_public(&settings.node.data_dir);
 
-        // Only this user may read the store. Clients running as other users may need the Unix socket, so `open_socket`
+        // Only this user may read the store. Clients running as other users may need the Unix socket, so `set_socket_permissions`
         // sets its permissions from the original umask.
         let umask = make_new_files_private();
         let member = tokio::select! {
-            started = repeat(&manager, obstacle, start) => match started {
+            started = start_with_retries(&manager, obstacle, start) => match started {
                 Ok(member) => member,
                 // The address may become free, so exit with a status that allows a restart.
                 Err(error) if error.is_address_in_use() => {
@@ -95,7 +95,7 @@ impl Program {
             },
             _ = signals.next() => return ExitCode::SUCCESS,
         };
-        open_socket(&settings.listen, umask);
+        set_socket_permissions(&settings.listen, umask);
         // Tests set break points through a control socket.
         #[cfg(feature = "break-points")]
         if let Some(endpoint) = &settings.test_control
@@ -168,7 +168,7 @@ impl Program {
 ///
 /// A member that is waiting for an operator reports that it is ready, because it would otherwise hold up the rest of
 /// the boot.
-async fn repeat<T>(
+async fn start_with_retries<T>(
     manager: &ServiceManager,
     mut obstacle: impl AsyncFnMut() -> Option<String>,
     mut start: impl AsyncFnMut() -> Result<T, ServeError>,
@@ -192,7 +192,7 @@ async fn repeat<T>(
                     result => return result,
                 },
             };
-            if last_line.is_none_or(|last| last.elapsed() >= RETRY_LINE_INTERVAL) {
+            if last_line.is_none_or(|last| last.elapsed() >= RETRY_LOG_INTERVAL) {
                 tracing::warn!("{reason}; the member will start automatically once this is resolved");
                 last_line = Some(Instant::now());
             }
@@ -211,7 +211,7 @@ async fn repeat<T>(
 }
 
 /// Makes a local socket accessible to the users that the operator's umask allows.
-fn open_socket(listen: &Endpoint, umask: u32) {
+fn set_socket_permissions(listen: &Endpoint, umask: u32) {
     if let Endpoint::Unix(path) = listen {
         let mode = 0o777 & !umask;
         if let Err(error) = fs::set_permissions(path, fs::Permissions::from_mode(mode)) {
@@ -236,7 +236,7 @@ async fn log_changes(handle: &Handle, listen: &Endpoint) -> ! {
                 Some(format!("serving on {listen}: {}", status_text(&status)))
             }
             Some(reason) => {
-                let quiet = if status.view.is_some() { NOT_SERVING_MIN } else { WITHOUT_CLUSTER_MIN };
+                let quiet = if status.view.is_some() { NOT_SERVING_LOG_DELAY } else { NO_CLUSTER_LOG_DELAY };
                 (served_at.elapsed() >= quiet).then(|| format!("not serving: {reason}"))
             }
         };
@@ -276,14 +276,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_start_is_repeated_until_the_fault_is_permanent() {
+    async fn startup_is_retried_until_the_fault_is_permanent() {
         let fault = |kind: io::ErrorKind| {
             let endpoint = "127.0.0.1:7101".parse().expect("an address");
             ServeError::Listen { endpoint, error: io::Error::from(kind) }
         };
         let mut faults = [io::ErrorKind::AddrNotAvailable, io::ErrorKind::InvalidInput].into_iter();
         let start = async || Err::<(), _>(fault(faults.next().expect("the last fault is permanent")));
-        let error = repeat(&ServiceManager::from_environment(), async || None, start).await.expect_err("permanent");
+        let error =
+            start_with_retries(&ServiceManager::from_environment(), async || None, start).await.expect_err("permanent");
         assert_matches!(&error, ServeError::Listen { error, .. } if error.kind() == io::ErrorKind::InvalidInput);
         assert_eq!(faults.next(), None);
     }

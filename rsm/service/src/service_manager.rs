@@ -24,7 +24,7 @@ pub(crate) const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 /// manager kills the process.
 const WATCHDOG_VARIABLE: &str = "WATCHDOG_USEC";
 /// Environment variable with the id of the process that must send the watchdog pings.
-const WATCHED_VARIABLE: &str = "WATCHDOG_PID";
+const WATCHDOG_PID_VARIABLE: &str = "WATCHDOG_PID";
 /// Maximum interval between checks of the member's status.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Extra startup time that a member requests while it cannot start yet. It must be longer than the delay between
@@ -121,7 +121,7 @@ impl ServiceManager {
 fn watchdog_timeout() -> Option<Duration> {
     let number = |variable| std::env::var(variable).ok()?.parse::<u64>().ok();
     // This process may have inherited the variables from the one that is being watched.
-    if let Some(watched) = number(WATCHED_VARIABLE)
+    if let Some(watched) = number(WATCHDOG_PID_VARIABLE)
         && watched != u64::from(std::process::id())
     {
         return None;
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_service_manager_does_not_matter() {
+    fn a_missing_service_manager_is_harmless() {
         assert!(connect("/no/such/socket").is_err());
         let dir = tempfile::tempdir_in("/tmp").expect("a directory with a short name");
         let path = dir.path().join("notify");

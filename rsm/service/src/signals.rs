@@ -17,7 +17,10 @@ impl StopSignals {
     /// # Errors
     /// Returns a one-line reason if the signals cannot be handled.
     pub fn new() -> Result<Self, String> {
-        Ok(StopSignals { terminate: handled(SignalKind::terminate())?, interrupt: handled(SignalKind::interrupt())? })
+        Ok(StopSignals {
+            terminate: install_handler(SignalKind::terminate())?,
+            interrupt: install_handler(SignalKind::interrupt())?,
+        })
     }
 
     /// Waits for a signal, and returns the exit status that a shell reports for a process killed by it.
@@ -31,11 +34,11 @@ impl StopSignals {
 }
 
 /// Keeps SIGHUP, which asks for a reload, from killing the process before there is anything to reload.
-pub(crate) fn survive_hang_ups() -> Result<(), String> {
+pub(crate) fn survive_sighup() -> Result<(), String> {
     // Tokio never removes a handler, so the stream need not be kept.
-    handled(SignalKind::hangup()).map(drop)
+    install_handler(SignalKind::hangup()).map(drop)
 }
 
-fn handled(kind: SignalKind) -> Result<Signal, String> {
+fn install_handler(kind: SignalKind) -> Result<Signal, String> {
     signal(kind).map_err(|error| format!("cannot install a signal handler: {error}"))
 }

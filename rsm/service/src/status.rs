@@ -12,13 +12,13 @@ use wire::status::{MemberStatus, Role, ViewMember, ViewSummary};
 use crate::reachability::Reachability;
 
 /// Interval between checks of what the other members have acknowledged.
-const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
+const ACK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The replica thread starts a round every few milliseconds, and is *stuck* if it has started none for this long. This
 /// is the longest election timeout, so by then the others have replaced a stuck primary, however slow its CPU or disk
 /// usually is.
 pub const STUCK_AFTER: Duration = Duration::from_secs(2);
 /// Time allowed for the replica thread to start its next round after the whole process was paused.
-const WAKING_TIME: Duration = Duration::from_millis(250);
+const RESUME_GRACE_PERIOD: Duration = Duration::from_millis(250);
 /// Polling interval for a stuck replica thread.
 const STUCK_POLL: Duration = Duration::from_millis(10);
 
@@ -82,14 +82,14 @@ impl MemberWatch {
     /// Tracks the other members' acknowledgements, and logs a stuck replica thread, until the task is dropped.
     pub(crate) async fn follow(&self, handle: &Handle) {
         loop {
-            if let Err(problem) = self.check_not_stuck(handle, WAKING_TIME).await {
+            if let Err(problem) = self.check_not_stuck(handle, RESUME_GRACE_PERIOD).await {
                 tracing::warn!("{problem}");
                 self.wait_while_stuck(handle).await;
                 tracing::info!("the replica thread is running again");
             }
             let status = handle.status();
             self.core.lock().acknowledged(self.started.elapsed(), status.last.op, &status.acknowledged);
-            tokio::time::sleep(FOLLOW_INTERVAL).await;
+            tokio::time::sleep(ACK_CHECK_INTERVAL).await;
         }
     }
 

@@ -6,19 +6,19 @@ use std::fmt;
 use serde::de::{Error, Visitor};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-struct Given<'a>(&'a [u8]);
+struct BorrowedBytes<'a>(&'a [u8]);
 
-impl Serialize for Given<'_> {
+impl Serialize for BorrowedBytes<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(self.0)
     }
 }
 
-struct Taken(Vec<u8>);
+struct OwnedBytes(Vec<u8>);
 
-impl<'de> Deserialize<'de> for Taken {
+impl<'de> Deserialize<'de> for OwnedBytes {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_byte_buf(Reader).map(Taken)
+        deserializer.deserialize_byte_buf(Reader).map(OwnedBytes)
     }
 }
 
@@ -45,11 +45,11 @@ pub(crate) mod one {
     use super::{Deserialize, Deserializer, Serialize, Serializer};
 
     pub(crate) fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
-        super::Given(bytes).serialize(serializer)
+        super::BorrowedBytes(bytes).serialize(serializer)
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
-        super::Taken::deserialize(deserializer).map(|taken| taken.0)
+        super::OwnedBytes::deserialize(deserializer).map(|taken| taken.0)
     }
 }
 
@@ -58,11 +58,12 @@ pub(crate) mod many {
     use super::{Deserialize, Deserializer, Serializer};
 
     pub(crate) fn serialize<S: Serializer>(strings: &[Vec<u8>], serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_seq(strings.iter().map(|bytes| super::Given(bytes)))
+        serializer.collect_seq(strings.iter().map(|bytes| super::BorrowedBytes(bytes)))
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<Vec<u8>>, D::Error> {
-        Vec::<super::Taken>::deserialize(deserializer).map(|strings| strings.into_iter().map(|taken| taken.0).collect())
+        Vec::<super::OwnedBytes>::deserialize(deserializer)
+            .map(|strings| strings.into_iter().map(|taken| taken.0).collect())
     }
 }
 

@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_that_differs_from_an_agreeing_majority_takes_its_time_and_names_itself() {
+    fn a_primary_that_differs_from_an_agreeing_majority_adopts_its_time_and_reports_itself() {
         let found = compare(&view(3), 0, &[-600, 0, 1], 0);
         assert_eq!((found.correction_us, found.successor), (Some(601 * SECOND_US), Some(MemberId(1))));
         assert_eq!(problems(&found), ["the clock of member 0 is 601 s behind the majority's"]);
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn without_an_agreeing_majority_a_member_keeps_its_clock_and_names_each_difference() {
+    fn without_an_agreeing_majority_a_member_keeps_its_clock_and_reports_each_difference() {
         for (clocks_s, count) in [(&[0, 600, 900][..], 2), (&[0, 600, -600], 2), (&[0, 600], 1)] {
             let found = compare(&view(3), 0, clocks_s, 0);
             assert_eq!((found.correction_us, found.successor, found.problems().count()), (None, None, count));
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_has_no_vote_and_a_witness_is_no_successor() {
+    fn a_learner_has_no_vote_and_a_witness_cannot_be_a_successor() {
         let mut view = view(4);
         view.slots[3].state = SlotState::Learner;
         assert_eq!(compare(&view, 0, &[0, 0, 600, 600], 0).correction_us, None);

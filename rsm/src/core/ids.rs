@@ -66,7 +66,7 @@ impl ClusterId {
     }
 
     /// Whether a cluster with this name can have this id.
-    pub(crate) fn may_be_named(self, name: &str) -> bool {
+    pub(crate) fn matches_name(self, name: &str) -> bool {
         self.0 as u64 == hash_of_name(name)
     }
 }

@@ -35,7 +35,7 @@ impl SnapshotImage {
     /// Adds a part. Returns its offset and the part.
     pub fn push(&mut self, part: Vec<u8>) -> (u64, Arc<Vec<u8>>) {
         let offset = self.size_bytes();
-        self.digest.take_in(&part);
+        self.digest.update(&part);
         let part = Arc::new(part);
         if !part.is_empty() {
             self.parts.push((offset + part.len() as u64, Arc::clone(&part)));
@@ -119,9 +119,9 @@ struct Digest {
 const MULTIPLIER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 impl Digest {
-    fn take_in(&mut self, mut bytes: &[u8]) {
+    fn update(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() && !self.bytes.is_multiple_of(8) {
-            self.byte(bytes[0]);
+            self.update_byte(bytes[0]);
             bytes = &bytes[1..];
         }
         let (words, rest) = bytes.as_chunks::<8>();
@@ -130,11 +130,11 @@ impl Digest {
         }
         self.bytes += 8 * words.len() as u64;
         for byte in rest {
-            self.byte(*byte);
+            self.update_byte(*byte);
         }
     }
 
-    fn byte(&mut self, byte: u8) {
+    fn update_byte(&mut self, byte: u8) {
         self.word |= u64::from(byte) << (8 * (self.bytes % 8));
         self.bytes += 1;
         if self.bytes.is_multiple_of(8) {
@@ -156,7 +156,7 @@ fn mixed(state: u64, word: u64) -> u64 {
 mod tests {
     use super::*;
 
-    fn cut(state: &[u8], sizes: &[usize]) -> SnapshotImage {
+    fn image_in_parts(state: &[u8], sizes: &[usize]) -> SnapshotImage {
         let mut image = SnapshotImage::new(Viewstamp { view: 1, op: 2 });
         let mut rest = state;
         for size in sizes.iter().copied().chain([usize::MAX]) {
@@ -171,7 +171,7 @@ mod tests {
     fn a_snapshot_is_freed_in_small_steps() {
         let state: Vec<u8> = (0..100).collect();
         for sizes in [&[][..], &[10, 70], &[30, 1, 1, 1]] {
-            let mut image = cut(&state, sizes);
+            let mut image = image_in_parts(&state, sizes);
             let shared = image.parts.first().map(|(_, part)| Arc::clone(part));
             let mut steps = 0;
             while image.size_bytes() > 0 {
@@ -188,9 +188,9 @@ mod tests {
     #[test]
     fn snapshots_with_the_same_bytes_are_equal() {
         let state: Vec<u8> = (0..100).collect();
-        let whole = cut(&state, &[]);
+        let whole = image_in_parts(&state, &[]);
         for sizes in [&[1, 2, 3][..], &[8, 8], &[0, 50], &[13, 7, 1, 1, 60], &[100]] {
-            let image = cut(&state, sizes);
+            let image = image_in_parts(&state, sizes);
             assert_eq!((&image, image.digest(), &*image.joined()), (&whole, whole.digest(), &*state));
             for offset in 0..=100 {
                 assert_eq!(image.from(offset).collect::<Vec<_>>().concat(), state[offset as usize..]);
@@ -198,7 +198,7 @@ mod tests {
             assert_eq!(image.from(101).count(), 0);
         }
         let other: Vec<u8> = (1..101).collect();
-        assert_ne!(cut(&other, &[]).digest(), whole.digest());
-        assert_ne!(cut(&[], &[]).digest(), cut(&[0], &[]).digest(), "zeros at the end count");
+        assert_ne!(image_in_parts(&other, &[]).digest(), whole.digest());
+        assert_ne!(image_in_parts(&[], &[]).digest(), image_in_parts(&[0], &[]).digest(), "zeros at the end count");
     }
 }

@@ -25,7 +25,7 @@ pub const RELEASED_MAX_COMMANDS: usize = 4096;
 /// Maximum length of a member's address in bytes. Each view contains all addresses.
 pub const ADDRESS_MAX_BYTES: usize = 300;
 /// Maximum number of bytes of a replaced snapshot that one step frees.
-pub const SHED_MAX_BYTES: usize = 4 * SNAPSHOT_PART_BYTES;
+pub const SNAPSHOT_FREE_MAX_BYTES: usize = 4 * SNAPSHOT_PART_BYTES;
 /// Maximum size of a snapshot piece in one message, in bytes.
 pub const CHUNK_MAX_BYTES: usize = 256 << 10;
 /// Maximum size of a snapshot from another member, in bytes. It exceeds any host's memory, because a member that

@@ -15,7 +15,7 @@ use crate::{Entry, Viewstamp};
 #[derive(Clone, Default)]
 pub(crate) struct Log {
     base: Viewstamp,
-    entries: VecDeque<Held>,
+    entries: VecDeque<StoredEntry>,
     /// Total size of all entries that were added before the first one in `entries`, in bytes.
     start: u64,
     /// Total size of all entries that were ever added, in bytes.
@@ -26,7 +26,7 @@ pub(crate) struct Log {
 
 /// An entry, and the cumulative size in bytes of all entries added up to and including it.
 #[derive(Clone)]
-struct Held {
+struct StoredEntry {
     entry: Arc<Entry>,
     end: u64,
 }
@@ -60,7 +60,7 @@ impl Log {
 
     /// The number of entries up to an op.
     fn count_to(&self, op: u64) -> usize {
-        let is_counted = |held: &Held| held.entry.viewstamp.op <= op;
+        let is_counted = |held: &StoredEntry| held.entry.viewstamp.op <= op;
         // Nearly all searches end at one of the last entries.
         match self.entries.iter().rev().take(WINDOW_ENTRIES + 1).position(is_counted) {
             Some(later) => self.entries.len() - later,
@@ -83,7 +83,7 @@ impl Log {
     /// The highest viewstamp of the log whose view and op are not above the given ones. `None` if
     /// even the base is above them.
     pub(crate) fn floor(&self, viewstamp: Viewstamp) -> Option<Viewstamp> {
-        let not_above = self.entries.partition_point(|Held { entry, .. }| {
+        let not_above = self.entries.partition_point(|StoredEntry { entry, .. }| {
             entry.viewstamp.op <= viewstamp.op && entry.viewstamp.view <= viewstamp.view
         });
         match not_above {
@@ -102,7 +102,7 @@ impl Log {
     pub(crate) fn after(&self, viewstamp: Viewstamp, max_bytes: usize) -> Vec<Arc<Entry>> {
         let mut bytes = 0;
         let mut found = Vec::new();
-        for Held { entry, .. } in self.entries.range(self.count_to(viewstamp.op)..) {
+        for StoredEntry { entry, .. } in self.entries.range(self.count_to(viewstamp.op)..) {
             bytes += entry.size_bytes();
             if bytes > max_bytes && !found.is_empty() {
                 break;
@@ -127,7 +127,7 @@ impl Log {
     pub(crate) fn append(&mut self, entry: Arc<Entry>) {
         assert_eq!(entry.previous, self.last(), "a log has no gaps");
         self.end += entry.size_bytes() as u64;
-        self.entries.push_back(Held { entry, end: self.end });
+        self.entries.push_back(StoredEntry { entry, end: self.end });
     }
 
     /// Adds entries before the first one. The last of them must end at the base.
@@ -144,7 +144,7 @@ impl Log {
             assert_eq!(entry.viewstamp, self.base, "a log has no gaps");
             self.base = entry.previous;
             let size_bytes = entry.size_bytes() as u64;
-            self.entries.push_front(Held { entry: Arc::new(entry), end });
+            self.entries.push_front(StoredEntry { entry: Arc::new(entry), end });
             end -= size_bytes;
         }
     }
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn truncated_entries_take_room_until_later_entries_are_dropped() {
+    fn truncated_entries_take_up_space_until_later_entries_are_dropped() {
         let mut mine = log(&[(1, 3), (1, 5), (2, 6)]);
         let whole = mine.bytes();
         mine.truncate_after(at(1, 3));

@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn members_that_differed_once_stay_different_under_equal_ops() {
+    fn hashes_that_diverged_stay_different_after_identical_ops() {
         let mut left = RunningHash::default();
         let mut right = RunningHash::default();
         left.absorb(1, b"x", b"granted");

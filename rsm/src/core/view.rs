@@ -149,18 +149,18 @@ impl View {
     /// The sort key that orders members as successors of the primary: first those with a higher number, then the rest.
     /// A replaced primary is therefore usually last in line after the next one, and clients can connect to the first
     /// successor in advance.
-    pub(crate) fn succession(&self, member: MemberId) -> (bool, MemberId) {
+    pub(crate) fn succession_key(&self, member: MemberId) -> (bool, MemberId) {
         (member <= self.primary, member)
     }
 
     /// Whether the view is valid on its own: each member appears once, a majority is in sync, one of those replicas is
     /// primary, and witnesses are a minority.
     pub fn is_well_formed(&self) -> bool {
-        self.check_form().is_ok()
+        self.check_well_formed().is_ok()
     }
 
     /// Like [`View::is_well_formed`], but the error says what is wrong, for the operator.
-    fn check_form(&self) -> Result<(), String> {
+    fn check_well_formed(&self) -> Result<(), String> {
         if self.slots.len() > MEMBERS_MAX || !self.slots.is_sorted_by_key(|slot| slot.member) {
             return Err(format!("its {} members exceed the limit or are out of order", self.slots.len()));
         }
@@ -348,7 +348,7 @@ impl View {
         if membership_changes == 1 && has_other_change {
             return Err("a membership change is combined with another change".into());
         }
-        self.check_form()
+        self.check_well_formed()
     }
 }
 
@@ -409,7 +409,7 @@ impl Decree for View {
     /// The first candidate after the primary fails. **No later version may choose a different one**, because two owners
     /// could decide two views (S1).
     fn round_zero_owner(&self) -> Option<NodeId> {
-        self.candidates().min_by_key(|member| self.succession(*member)).map(|member| member.0)
+        self.candidates().min_by_key(|member| self.succession_key(*member)).map(|member| member.0)
     }
 
     fn may_follow(&self, previous: &Self) -> Result<(), String> {
@@ -474,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn s6_a_fail_over_keeps_all_members_in_sync() {
+    fn s6_a_failover_keeps_all_members_in_sync() {
         let old = view_of(&[InSync, InSync, InSync]);
         let new = old.successor(MemberId(2), &[], &[]);
         assert_eq!(new.may_follow(&old), Ok(()));
@@ -508,7 +508,7 @@ mod tests {
     }
 
     #[test]
-    fn s5_a_syncing_member_becomes_primary_only_when_it_is_counted_in() {
+    fn s5_a_syncing_member_becomes_primary_only_once_it_is_promoted() {
         let old = view_of(&[InSync, InSync, Syncing]);
         assert!(old.successor(MemberId(3), &[], &[]).may_follow(&old).is_err());
         assert_eq!(old.successor(MemberId(3), &[MemberId(3)], &[]).may_follow(&old), Ok(()));

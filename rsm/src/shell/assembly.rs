@@ -19,7 +19,7 @@ use super::handle::Ended;
 use super::inbox::{AtOnce, Inbox, Request};
 use super::mirror_thread::{Finish, Waiting};
 use super::node::{NodeSettings, StartError};
-use super::repair_thread::{BeginAnew, RepairThread};
+use super::repair_thread::{RepairThread, ResetStore};
 use super::replica_thread::{Clock, ReplicaThread, ThreadState};
 use super::shared_replica::SharedReplica;
 use crate::core::repair::{Damaged, Repair};
@@ -47,7 +47,7 @@ pub(super) struct Opened<S> {
     pub(super) contents: Contents,
     pub(super) skipped: SkippedReader,
     /// Replaces a damaged store with an empty one. `None` in the modes that do this when they open the store.
-    pub(super) begin_anew: Option<BeginAnew<S>>,
+    pub(super) begin_anew: Option<ResetStore<S>>,
     /// In `ring` mode: the log's memory and its mirror.
     pub(super) pair: Option<(MemoryId, Option<Mirror>)>,
     /// In `ring` mode: set if the memory is empty and the mirror has not answered yet.
@@ -66,7 +66,7 @@ impl<S> Opened<S> {
 pub(super) enum Core<S> {
     Member(Box<Replica<AnyApplication>>),
     /// The log is damaged. The replica is created after the repair.
-    Repair(Box<Repair>, AnyApplication, BeginAnew<S>),
+    Repair(Box<Repair>, AnyApplication, ResetStore<S>),
     /// The memory is lost. The replica is created after the wait for the mirror.
     Waiting(Box<Waiting<S>>),
 }
@@ -103,18 +103,18 @@ impl Found {
 }
 
 /// What is needed to create a replica.
-pub(super) struct Makes {
+pub(super) struct ReplicaFactory {
     pub(super) settings: NodeSettings,
     pub(super) log_bytes: u64,
     pub(super) clock: Clock,
 }
 
-impl Makes {
+impl ReplicaFactory {
     pub(super) fn core<S>(
         &self,
         contents: Contents,
         application: AnyApplication,
-        begin_anew: Option<BeginAnew<S>>,
+        begin_anew: Option<ResetStore<S>>,
     ) -> Result<Core<S>, StartError> {
         match (contents, begin_anew) {
             (Contents::Whole(stored), _) => Ok(Core::Member(Box::new(self.replica(stored, application)?))),
@@ -237,14 +237,14 @@ impl Parts {
 pub(super) type Ready<S> = (ReplicaThread<S>, Option<JoinHandle<()>>);
 
 /// Repairs the log, then creates the replica. `None` if the member has to stop.
-pub(super) fn repaired<S: RecordStore>(
+pub(super) fn repair_and_create_replica<S: RecordStore>(
     mut parts: Parts,
-    makes: &Makes,
+    makes: &ReplicaFactory,
     context: &LinkContext,
     (store, inline): (S, bool),
     repair: Repair,
     mut application: AnyApplication,
-    begin_anew: BeginAnew<S>,
+    begin_anew: ResetStore<S>,
 ) -> Option<Ready<S>> {
     let Parts { clock, tick, requests, inbox, links, status, .. } = &mut parts;
     let clock = *clock;
@@ -253,7 +253,7 @@ pub(super) fn repaired<S: RecordStore>(
         RepairThread { clock, tick, requests, inbox, links, context, status, application: &mut application };
     let fail = |line: String| inbox.fail(line);
     let repaired = thread.run(repair, store, begin_anew);
-    let (store, stored) = repaired.map_err(|error| fail(log_writer::fault_line(&error))).ok()??;
+    let (store, stored) = repaired.map_err(|error| fail(log_writer::fault_message(&error))).ok()??;
     let found = Found::of(&stored);
     let replica = makes.replica(stored, application).map_err(|error| fail(error.to_string())).ok()?;
     let (writer, log_writer) = writer(store, inline, inbox).map_err(|error| fail(error.to_string())).ok()?;

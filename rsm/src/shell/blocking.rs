@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_may_be_silent_for_longer_only_while_successive_flushes_are_slow() {
+    fn the_allowed_silence_grows_only_while_successive_flushes_are_slow() {
         let mut flushes = BlockingFlushes::default();
         let mut timing = Timing::default();
         let suspect_ms = [5, 900, 5, 500, 600, 60_000, 60_000, 5].map(|flush_ms| {

@@ -95,7 +95,7 @@ impl BreakPoints {
     }
 
     /// Aborts the process if the break point is armed.
-    pub(super) fn pass(&self, point: BreakPoint) {
+    pub(super) fn abort_if_armed(&self, point: BreakPoint) {
         if self.is_armed(point) {
             tracing::error!(%point, "reached a break point; killing this process");
             std::process::abort();
@@ -119,7 +119,7 @@ mod tests {
     fn an_unarmed_break_point_has_no_effect() {
         let points = BreakPoints::default();
         for point in BreakPoint::ALL {
-            points.pass(point);
+            points.abort_if_armed(point);
         }
         assert!(!points.may_die());
     }

@@ -61,7 +61,7 @@ impl CommitNote {
 }
 
 /// Reads the note from the last run. The returned task keeps both files up to date, and never finishes.
-pub(super) fn keep_in(dir: &Path, inbox: Arc<Inbox>) -> impl Future<Output = ()> + use<> {
+pub(super) fn persist_in(dir: &Path, inbox: Arc<Inbox>) -> impl Future<Output = ()> + use<> {
     let path = dir.join(FILE);
     let flushed_path = dir.join(FLUSHED_FILE);
     let mut written = read(&path);
@@ -78,7 +78,7 @@ pub(super) fn keep_in(dir: &Path, inbox: Arc<Inbox>) -> impl Future<Output = ()>
 }
 
 /// The flush note in this data directory.
-pub(super) fn flushed_in(dir: &Path) -> Option<FlushNote> {
+pub(super) fn read_flush_note(dir: &Path) -> Option<FlushNote> {
     read(&dir.join(FLUSHED_FILE))
 }
 

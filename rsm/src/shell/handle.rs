@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 
-use super::inbox::{Answered, Ending, Inbox, Request};
+use super::inbox::{CommandResult, Ending, Inbox, Request};
 use super::replica_thread::Clock;
 use super::statistics::Statistics;
 use super::waiters::SUBMIT_ALL_MAX_COMMANDS;
@@ -20,12 +20,12 @@ use crate::shell::net::incoming::Incoming;
 use crate::{Application, Change, ChangeError, Identity, MemberId, Rejection, Slot, SlotState, SnapshotImage, Status};
 
 /// How long a stopping primary waits for another primary to take over.
-const HAND_OVER_MAX: Duration = Duration::from_secs(1);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a stopping member with an in-memory log waits for the others to be in sync.
-const LEAVING_MAX: Duration = Duration::from_secs(10);
+const LEAVING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time by which this member will have noticed that another process has exited.
-const NOTICE: Duration = Duration::from_millis(100);
+const EXIT_DETECTION_DELAY: Duration = Duration::from_millis(100);
 /// Interval at which a stopping member checks the others.
 const LEAVING_POLL: Duration = Duration::from_millis(20);
 
@@ -60,12 +60,12 @@ pub(super) struct Shared {
 /// A future that resolves to a command's answer.
 #[derive(Debug)]
 #[must_use = "await the reply to learn the result of the command"]
-pub struct Reply(Outcome<Answered>);
+pub struct Reply(Outcome<CommandResult>);
 
 /// A future that resolves to the answers to commands submitted together, in order.
 #[derive(Debug)]
 #[must_use = "await the replies to learn the results of the commands"]
-pub struct Replies(Outcome<Vec<Answered>>, usize);
+pub struct Replies(Outcome<Vec<CommandResult>>, usize);
 
 #[derive(Debug)]
 enum Outcome<T> {
@@ -187,7 +187,7 @@ impl Handle {
     /// medium hangs or the thread has exited.
     pub fn silent_for(&self) -> Duration {
         let now = self.shared.clock.now();
-        Duration::from_micros(now.saturating_sub(self.shared.inbox.counts.round_at()))
+        Duration::from_micros(now.saturating_sub(self.shared.inbox.counts.round_started_at()))
     }
 
     /// Whether the last attempt to store a snapshot ran out of space. A primary in this state hands over when its log
@@ -199,7 +199,7 @@ impl Handle {
     /// Time since this member entered its view, or since startup if that was later.
     pub fn view_age(&self) -> Duration {
         let now = self.shared.clock.now();
-        Duration::from_micros(now.saturating_sub(self.shared.inbox.counts.view_at()))
+        Duration::from_micros(now.saturating_sub(self.shared.inbox.counts.view_entered_at()))
     }
 
     /// How long the primary may be silent before this member suspects it. It rises after members have paused.
@@ -236,7 +236,7 @@ impl Handle {
 
     /// Number of connections that were closed because another member violated the protocol.
     pub fn broken_peers(&self) -> u64 {
-        self.shared.incoming.broken()
+        self.shared.incoming.protocol_error_count()
     }
 
     /// Asks the primary to hand over to `to`, or to the member with the longest log. Returns
@@ -312,7 +312,7 @@ impl Handle {
                     ended = ended.wait_for(Option::is_some) => drop(ended),
                 }
             };
-            if tokio::time::timeout(HAND_OVER_MAX, handed_over).await.is_err() {
+            if tokio::time::timeout(HANDOVER_TIMEOUT, handed_over).await.is_err() {
                 tracing::info!("shutting down while still primary, because no other member took over in time");
             }
         }
@@ -328,7 +328,7 @@ impl Handle {
     /// Waits, for a limited time, until all other members are in sync.
     async fn wait_for_others(&self) {
         // The connection of a process that has just exited may still appear to be open.
-        tokio::time::sleep(NOTICE).await;
+        tokio::time::sleep(EXIT_DETECTION_DELAY).await;
         let Some(other) = self.not_in_sync() else { return };
         tracing::info!("delaying the shutdown until member {other} is in sync, because the logs are in memory");
         let in_sync = async {
@@ -336,7 +336,7 @@ impl Handle {
                 tokio::time::sleep(LEAVING_POLL).await;
             }
         };
-        if tokio::time::timeout(LEAVING_MAX, in_sync).await.is_err() {
+        if tokio::time::timeout(LEAVING_TIMEOUT, in_sync).await.is_err() {
             tracing::warn!(
                 "shutting down although member {other} is not in sync; wait for it to catch up before \
                  you stop another member"

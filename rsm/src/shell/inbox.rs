@@ -27,15 +27,15 @@ use crate::{
 const QUEUE_MAX: usize = 16 << 10;
 /// The part of the queue that commands leave free for messages. Without it, client overload would look like a member
 /// failure.
-const KEPT_FOR_MESSAGES: usize = QUEUE_MAX / 2;
+const RESERVED_FOR_MESSAGES: usize = QUEUE_MAX / 2;
 /// Maximum size of the waiting messages in bytes. More are dropped.
 const MESSAGES_MAX_BYTES: usize = 64 << 20;
 
 /// The answer to a command.
-pub(super) type Answered = Result<Vec<u8>, Rejection>;
+pub(super) type CommandResult = Result<Vec<u8>, Rejection>;
 
 /// The answer to a membership change: the number of the view that made it.
-pub(super) type Changed = Result<u64, ChangeError>;
+pub(super) type ChangeResult = Result<u64, ChangeError>;
 
 /// A function to run on the application.
 pub(super) type Visit = Box<dyn FnOnce(&mut dyn Any) + Send>;
@@ -51,17 +51,17 @@ pub(super) enum Request {
     Submit {
         command: Vec<u8>,
         urgent: bool,
-        reply: oneshot::Sender<Answered>,
+        reply: oneshot::Sender<CommandResult>,
     },
     SubmitAll {
         commands: Vec<Vec<u8>>,
-        reply: oneshot::Sender<Vec<Answered>>,
+        reply: oneshot::Sender<Vec<CommandResult>>,
     },
     Unreachable(MemberId, Option<Incarnation>),
     HandOver(Option<MemberId>),
     /// Hands over to this member. The reply is the view in which the handover was proposed, if it was.
     Promote(MemberId, oneshot::Sender<Option<u64>>),
-    Change(Change, oneshot::Sender<Changed>),
+    Change(Change, oneshot::Sender<ChangeResult>),
     Visit(Visit),
     /// Another member has lost its memory and asks for a copy of its log.
     Copy(Identity, MemoryId, oneshot::Sender<Result<LogCopy, String>>),
@@ -166,7 +166,7 @@ impl Inbox {
     }
 
     /// Handles a request immediately, or queues it.
-    fn hand_over(&self, request: Request) -> Result<(), Rejection> {
+    fn handle_or_enqueue(&self, request: Request) -> Result<(), Rejection> {
         let unhandled = match self.replica.get().and_then(|(replica, _)| replica.upgrade()) {
             Some(replica) => replica.at_once(request),
             None => Some(request),
@@ -189,7 +189,7 @@ impl Inbox {
         let sent = if !has_room {
             Err(Rejection::Busy)
         } else if is_quick {
-            self.hand_over(request)
+            self.handle_or_enqueue(request)
         } else {
             self.enqueue(request)
         };
@@ -203,8 +203,8 @@ impl Inbox {
     pub(super) fn submit(&self, request: Request) -> Result<(), Rejection> {
         let commands = command_count(&request);
         let before = self.waiting_commands.fetch_add(commands, Ordering::Relaxed);
-        let room = before + commands <= WAITING_MAX_COMMANDS && self.requests.len() < QUEUE_MAX - KEPT_FOR_MESSAGES;
-        let sent = if room { self.hand_over(request) } else { Err(Rejection::Busy) };
+        let room = before + commands <= WAITING_MAX_COMMANDS && self.requests.len() < QUEUE_MAX - RESERVED_FOR_MESSAGES;
+        let sent = if room { self.handle_or_enqueue(request) } else { Err(Rejection::Busy) };
         if sent.is_err() {
             self.waiting_commands.fetch_sub(commands, Ordering::Relaxed);
         }
@@ -214,20 +214,22 @@ impl Inbox {
     /// Queues any other request. Returns `false` if there is no room.
     pub(super) fn request(&self, request: Request) -> bool {
         match request {
-            Request::Visit(_) => self.requests.len() < QUEUE_MAX - KEPT_FOR_MESSAGES && self.hand_over(request).is_ok(),
+            Request::Visit(_) => {
+                self.requests.len() < QUEUE_MAX - RESERVED_FOR_MESSAGES && self.handle_or_enqueue(request).is_ok()
+            }
             request => self.enqueue(request).is_ok(),
         }
     }
 
     /// Records an event from the log writer's thread.
-    pub(super) fn set_told(&self, told: WriterEvent) {
-        self.note_told(told);
+    pub(super) fn post_writer_event(&self, told: WriterEvent) {
+        self.record_writer_event(told);
         // If the queue is full, the replica thread is awake and will read the values.
-        drop(self.hand_over(Request::Wake));
+        drop(self.handle_or_enqueue(Request::Wake));
     }
 
     /// Records an event from a store that the replica thread writes itself.
-    pub(super) fn note_told(&self, told: WriterEvent) {
+    pub(super) fn record_writer_event(&self, told: WriterEvent) {
         match told {
             WriterEvent::Durable(token) => self.durable.store(token, Ordering::Release),
             WriterEvent::NoRoom(viewstamp) => self.no_room.lock().push(viewstamp),
@@ -236,7 +238,7 @@ impl Inbox {
 
     /// The snapshots for which there was no room. Read [`Self::durable`] first, so that every such snapshot up to that
     /// record is included.
-    pub(super) fn take_no_room(&self) -> Vec<Viewstamp> {
+    pub(super) fn take_snapshots_without_room(&self) -> Vec<Viewstamp> {
         std::mem::take(&mut *self.no_room.lock())
     }
 
@@ -285,7 +287,7 @@ impl Inbox {
     }
 
     /// Updates the counters for a request that the replica thread has taken from the queue.
-    pub(super) fn taken(&self, request: &Request) {
+    pub(super) fn on_dequeued(&self, request: &Request) {
         match request {
             Request::Message { size_bytes, .. } => {
                 self.message_bytes.fetch_sub(*size_bytes, Ordering::Relaxed);
@@ -319,7 +321,7 @@ fn command_count(request: &Request) -> usize {
 /// Approximate size of a message in bytes.
 pub(super) fn size_bytes(message: &Message) -> usize {
     /// Upper bound for a message that contains no entries, snapshot pieces or views.
-    const PLAIN: usize = 256;
+    const PLAIN_MESSAGE_BYTES: usize = 256;
     let payload = match message {
         Message::Append { entries, .. } | Message::Entries { entries, .. } | Message::Kept { entries, .. } => {
             entries.iter().map(|entry| entry.size_bytes()).sum()
@@ -328,7 +330,7 @@ pub(super) fn size_bytes(message: &Message) -> usize {
         Message::Paxos(_) | Message::Ask(_) | Message::Configuration(_) | Message::Found { .. } => 4096,
         _ => 0,
     };
-    PLAIN + payload
+    PLAIN_MESSAGE_BYTES + payload
 }
 
 #[cfg(test)]
@@ -348,15 +350,15 @@ mod tests {
     const FROM: Identity = Identity { member: MemberId(2), incarnation: Incarnation(2) };
 
     #[test]
-    fn too_many_commands_leave_room_for_messages() {
+    fn a_flood_of_commands_leaves_room_for_messages() {
         let (inbox, requests) = Inbox::new();
         while submit(&inbox).is_ok() {}
         assert_eq!(submit(&inbox), Err(Rejection::Busy));
-        assert_eq!(requests.len(), QUEUE_MAX - KEPT_FOR_MESSAGES);
+        assert_eq!(requests.len(), QUEUE_MAX - RESERVED_FOR_MESSAGES);
         inbox.message(ClusterId(1), FROM, chunk(1));
-        assert_eq!((requests.len(), inbox.dropped_messages()), (QUEUE_MAX - KEPT_FOR_MESSAGES + 1, 0));
-        inbox.taken(&requests.recv().expect("a command"));
-        inbox.taken(&requests.recv().expect("a command"));
+        assert_eq!((requests.len(), inbox.dropped_messages()), (QUEUE_MAX - RESERVED_FOR_MESSAGES + 1, 0));
+        inbox.on_dequeued(&requests.recv().expect("a command"));
+        inbox.on_dequeued(&requests.recv().expect("a command"));
         assert_eq!(submit(&inbox), Ok(()));
     }
 
@@ -367,13 +369,13 @@ mod tests {
             inbox.message(ClusterId(1), FROM, chunk(1 << 20));
         }
         assert_eq!((requests.len(), inbox.dropped_messages()), (63, 2));
-        inbox.taken(&requests.recv().expect("a message"));
+        inbox.on_dequeued(&requests.recv().expect("a message"));
         inbox.message(ClusterId(1), FROM, chunk(1 << 20));
         assert_eq!(inbox.dropped_messages(), 2);
     }
 
     #[test]
-    fn commands_for_a_member_that_has_ended_are_not_executed() {
+    fn commands_for_a_stopped_member_are_not_executed() {
         let (inbox, requests) = Inbox::new();
         drop(requests);
         assert_eq!(submit(&inbox), Err(Rejection::NotPrimary { hint: None }));
@@ -387,15 +389,15 @@ mod tests {
         for told in
             [WriterEvent::NoRoom(own), WriterEvent::Durable(1), WriterEvent::NoRoom(fetched), WriterEvent::Durable(2)]
         {
-            inbox.note_told(told);
+            inbox.record_writer_event(told);
         }
         assert_eq!(inbox.durable(), 2);
-        assert_eq!(inbox.take_no_room(), [own, fetched]);
-        assert_eq!(inbox.take_no_room(), []);
+        assert_eq!(inbox.take_snapshots_without_room(), [own, fetched]);
+        assert_eq!(inbox.take_snapshots_without_room(), []);
     }
 
     #[test]
-    fn the_first_fault_counts() {
+    fn only_the_first_fault_is_kept() {
         let (inbox, _requests) = Inbox::new();
         inbox.end(Ending::Clean);
         inbox.fail("first".into());

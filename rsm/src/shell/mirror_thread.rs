@@ -6,7 +6,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use super::any_application::AnyApplication;
-use super::assembly::{Found, Makes, Parts, Ready, writer};
+use super::assembly::{Found, Parts, Ready, ReplicaFactory, writer};
 use super::mirroring::RingPart;
 use super::node::StartError;
 use super::repair_thread::RepairThread;
@@ -14,7 +14,7 @@ use super::replica_thread::ReplicaThread;
 use crate::core::repair::Repair;
 use crate::core::ring::mirror_wait::MirrorWait;
 use crate::shell::net::link::LinkContext;
-use crate::shell::storage::mirror_copy::{Copied, Fetched, Fetcher, RETRY};
+use crate::shell::storage::mirror_copy::{Copied, Fetched, Fetcher, RETRY_DELAY};
 use crate::shell::storage::store::RecordStore;
 use crate::{MemberId, MemoryId, Micros, Mirror, Status, StoredState, View};
 
@@ -33,7 +33,7 @@ pub(super) struct Waiting<S> {
 
 impl<S> Waiting<S> {
     pub(super) fn new(
-        makes: &Makes,
+        makes: &ReplicaFactory,
         stored: &StoredState,
         (fetcher, finish): (Fetcher, Finish<S>),
         application: AnyApplication,
@@ -43,7 +43,7 @@ impl<S> Waiting<S> {
         let waited = Micros::try_from(fetcher.began.elapsed().as_micros()).unwrap_or(Micros::MAX);
         let (mut wait, search) =
             MirrorWait::begin(stored.identity, control, &makes.configured(), timing, makes.clock.now());
-        wait.count_earlier(waited);
+        wait.add_time_waited(waited);
         Waiting { wait, search, fetcher, finish, application }
     }
 
@@ -62,7 +62,7 @@ impl<S: RecordStore> Waiting<S> {
     pub(super) fn run(
         self,
         mut parts: Parts,
-        makes: &Makes,
+        makes: &ReplicaFactory,
         context: &LinkContext,
         store: S,
         runtime: &tokio::runtime::Handle,
@@ -78,7 +78,7 @@ impl<S: RecordStore> Waiting<S> {
         let tick = *tick;
         let mut thread =
             RepairThread { clock, tick, requests, inbox, links, context, status, application: &mut application };
-        let copied = thread.until(&mut search, |search| {
+        let copied = thread.run_until(&mut search, |search| {
             match results.try_recv() {
                 Ok(Fetched::Copy(copied)) => return Some(Some(copied)),
                 Ok(Fetched::Refused) => wait.on_refusal(),
@@ -108,7 +108,7 @@ impl<S: RecordStore> Waiting<S> {
 /// Keeps asking the mirror until it answers. There is no timeout, because the cluster may need the copy.
 async fn keep_asking(mut fetcher: Fetcher, results: mpsc::Sender<Fetched>) {
     loop {
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_DELAY).await;
         let fetched = fetcher.fetch().await;
         let is_final = !matches!(fetched, Fetched::Silent);
         if results.send(fetched).await.is_err() || is_final {

@@ -70,7 +70,7 @@ impl<S: RecordStore> ReplicaThread<S> {
 
     /// Updates the ring after the records of a round are durable. Returns whether the replica got a
     /// new bound.
-    pub(super) fn tend_ring(&mut self) -> bool {
+    pub(super) fn update_ring(&mut self) -> bool {
         let Some(RingPart { ring, .. }) = &mut self.ring else { return false };
         let now = self.clock.now();
         let mut out = RingOutput::default();

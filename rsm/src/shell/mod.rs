@@ -55,7 +55,7 @@ pub use crate::shell::storage::old_store::{OldStore, highest_op, read_old_store,
 pub use crate::shell::storage::record_writer::{RecordWriter, WriterEvent};
 pub use crate::shell::storage::restored_store::{make_restored_store, store_before_restore};
 pub use crate::shell::storage::skipped_reader::read_skipped;
-pub use crate::shell::storage::store::{Contents, RecordStore, Refusal, contents, identity_of, stored_state};
+pub use crate::shell::storage::store::{Contents, RecordStore, Refusal, contents, stored_state, to_log_identity};
 pub use break_point::BreakPoint;
 pub use handle::{Handle, Replies, Reply};
 pub use node::{Node, NodeSettings, StartError};

@@ -16,14 +16,16 @@ use tokio::sync::watch;
 use wire::{Endpoint, Tls};
 
 use super::any_application::AnyApplication;
-use super::assembly::{Core, Found, Makes, Opened, Parts, Supervisor, repaired, spawn, writer};
+use super::assembly::{
+    Core, Found, Opened, Parts, ReplicaFactory, Supervisor, repair_and_create_replica, spawn, writer,
+};
 use super::break_point::{BreakPoint, BreakPoints};
 use super::commit_note;
 use super::handle::{Ended, Handle, Shared};
 use super::inbox::{Ending, Inbox};
 use super::mirror_thread::{Finish, Waiting};
 use super::mirroring::RingPart;
-use super::repair_thread::BeginAnew;
+use super::repair_thread::ResetStore;
 use super::replica_thread::{Clock, ReplicaThread};
 use crate::core::limits::BATCH_MAX_BYTES;
 use crate::shell::net::incoming::Incoming;
@@ -181,7 +183,7 @@ fn store_failure(dir: &Path, error: &nvm_log::Error) -> String {
 impl StartError {
     /// Whether the disk is full, in which case retrying later can succeed.
     pub fn is_disk_full(&self) -> bool {
-        matches!(self, StartError::Store { error, .. } if error.is_for_want_of_room())
+        matches!(self, StartError::Store { error, .. } if error.is_out_of_space())
     }
 }
 
@@ -233,7 +235,7 @@ impl Node {
                 let name = store.backend();
                 let inline = store.is_mapped();
                 let dir = data_dir.clone();
-                let begin_anew: BeginAnew<nvm_log::Store> =
+                let begin_anew: ResetStore<nvm_log::Store> =
                     Box::new(move |store, repair| store::begin_anew(&dir, &options, store, repair));
                 let begin_anew = Some(begin_anew);
                 let opened =
@@ -285,7 +287,7 @@ impl Node {
         // This channel tells the handles which member is the mirror.
         let (mirror_sender, mirror) = watch::channel(None);
         // `makes` holds what is needed to create the replica, either below or later on the replica thread.
-        let makes = Makes { settings: settings.clone(), log_bytes, clock };
+        let makes = ReplicaFactory { settings: settings.clone(), log_bytes, clock };
 
         // This can reject the store's contents, so it comes before any task or thread starts. `lost` is set in `ring`
         // mode if the log's memory is gone and the mirror has not answered yet.
@@ -297,7 +299,7 @@ impl Node {
         // All other threads and tasks reach the replica through the inbox.
         let (inbox, requests) = Inbox::new();
         let inbox = Arc::new(inbox);
-        let break_points = armed(&settings);
+        let break_points = armed_break_points(&settings);
         let context = Arc::new(LinkContext {
             identity: parking_lot::Mutex::new(found.identity),
             cluster: parking_lot::Mutex::new(found.cluster),
@@ -314,11 +316,14 @@ impl Node {
         let (ended_sender, ended) = watch::channel(None);
 
         // A member that was replaced while it was away receives no messages, so a task asks the others for the view.
-        runtime.spawn(until_the_end(replaced::watch(Arc::clone(&context), status.clone()), ended.clone()));
+        runtime.spawn(run_until_stopped(replaced::watch(Arc::clone(&context), status.clone()), ended.clone()));
         // A file records a recent commit, so that a restarted member notices if the cluster has lost it. The volatile
         // modes have no such file, because their whole point is to keep commits off the disk.
         if !is_volatile {
-            runtime.spawn(until_the_end(commit_note::keep_in(&settings.data_dir, Arc::clone(&inbox)), ended.clone()));
+            runtime.spawn(run_until_stopped(
+                commit_note::persist_in(&settings.data_dir, Arc::clone(&inbox)),
+                ended.clone(),
+            ));
         }
         let links = links(&settings, core.status().view.as_ref(), &context, runtime.clone(), ended.clone());
 
@@ -371,7 +376,17 @@ impl Node {
             // S10: the thread creates the replica only after it has repaired or replaced the damaged log. `ring` mode
             // handles damage when it opens the store, so this case has no mirror.
             Core::Repair(repair, application, begin_anew) => {
-                let work = move || repaired(parts, &makes, &context, (store, inline), *repair, application, begin_anew);
+                let work = move || {
+                    repair_and_create_replica(
+                        parts,
+                        &makes,
+                        &context,
+                        (store, inline),
+                        *repair,
+                        application,
+                        begin_anew,
+                    )
+                };
                 spawn("replica", move || supervisor.run(work))?
             }
         };
@@ -447,7 +462,7 @@ fn check_storage(settings: &NodeSettings) -> Result<(), StartError> {
     Ok(())
 }
 
-fn armed(settings: &NodeSettings) -> Arc<BreakPoints> {
+fn armed_break_points(settings: &NodeSettings) -> Arc<BreakPoints> {
     let break_points = BreakPoints::default();
     #[cfg(feature = "break-points")]
     for point in &settings.break_points {
@@ -467,7 +482,7 @@ fn links(
     runtime: tokio::runtime::Handle,
     ended: watch::Receiver<Ended>,
 ) -> Links {
-    let spawn = move |link: Link| drop(runtime.spawn(until_the_end(link.run(), ended.clone())));
+    let spawn = move |link: Link| drop(runtime.spawn(run_until_stopped(link.run(), ended.clone())));
     let mut links = Links::new(Arc::clone(context), Box::new(spawn));
     for (member, endpoint, _) in &settings.members {
         links.add(*member, endpoint.clone());
@@ -478,7 +493,7 @@ fn links(
     links
 }
 
-async fn until_the_end(task: impl Future<Output = ()>, mut ended: watch::Receiver<Ended>) {
+async fn run_until_stopped(task: impl Future<Output = ()>, mut ended: watch::Receiver<Ended>) {
     tokio::select! {
         () = task => {}
         _ = ended.wait_for(Option::is_some) => {}

@@ -19,7 +19,7 @@ use crate::shell::storage::store::RecordStore;
 use crate::{ChangeError, Message, Micros, Output, Rejection, Send, Status, StoredState};
 
 /// Replaces a damaged store with an empty one under a new incarnation.
-pub(super) type BeginAnew<S> =
+pub(super) type ResetStore<S> =
     Box<dyn FnOnce(S, &Repair) -> Result<(S, StoredState), nvm_log::Error> + std::marker::Send>;
 
 /// What the thread needs during the repair.
@@ -43,7 +43,7 @@ impl RepairThread<'_> {
         &mut self,
         mut repair: Repair,
         mut store: S,
-        begin_anew: BeginAnew<S>,
+        begin_anew: ResetStore<S>,
     ) -> Result<Option<(S, StoredState)>, nvm_log::Error> {
         let began = Instant::now();
         loop {
@@ -54,7 +54,7 @@ impl RepairThread<'_> {
                     log_result(&repair, began, "repaired the damaged log with entries from the other members");
                     return Ok(Some((store, repair.into_stored_state())));
                 }
-                Verdict::Whole(_) => repair.cannot_be_stored(),
+                Verdict::Whole(_) => repair.on_store_failure(),
                 Verdict::GivenUp => {
                     let (store, stored) = begin_anew(store, &repair)?;
                     *self.context.identity.lock() = stored.identity;
@@ -68,11 +68,11 @@ impl RepairThread<'_> {
     }
 
     fn until_verdict(&mut self, repair: &mut Repair) -> Option<Verdict> {
-        self.until(repair, Repair::take_verdict)
+        self.run_until(repair, Repair::take_verdict)
     }
 
     /// Handles requests and ticks until `result` returns a value. Returns `None` if the member has to stop first.
-    pub(super) fn until<T>(
+    pub(super) fn run_until<T>(
         &mut self,
         repair: &mut Repair,
         mut result: impl FnMut(&mut Repair) -> Option<T>,
@@ -83,7 +83,7 @@ impl RepairThread<'_> {
             self.inbox.counts.begin_round(now);
             let mut out = Output::default();
             match self.requests.recv_timeout(Duration::from_micros(self.tick.min(next_tick.max(now) - now))) {
-                Ok(request) => self.take(request, repair, &mut out),
+                Ok(request) => self.handle_request(request, repair, &mut out),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return None,
             }
@@ -104,8 +104,8 @@ impl RepairThread<'_> {
         }
     }
 
-    fn take(&mut self, request: Request, repair: &mut Repair, out: &mut Output) {
-        self.inbox.taken(&request);
+    fn handle_request(&mut self, request: Request, repair: &mut Repair, out: &mut Output) {
+        self.inbox.on_dequeued(&request);
         let refused = || Err(Rejection::NotPrimary { hint: None });
         match request {
             Request::Message {

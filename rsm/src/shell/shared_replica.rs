@@ -62,7 +62,7 @@ impl<S: RecordStore> SharedReplica<S> {
 impl<S: RecordStore> AtOnce for SharedReplica<S> {
     fn at_once(&self, request: Request) -> Option<Request> {
         match self.0.try_lock() {
-            Ok(mut thread) if thread.as_ref().is_some_and(ReplicaThread::is_calm) => {
+            Ok(mut thread) if thread.as_ref().is_some_and(ReplicaThread::is_lightly_loaded) => {
                 run(&mut thread, |thread| thread.round_for(request));
                 None
             }

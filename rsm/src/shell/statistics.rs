@@ -55,7 +55,7 @@ impl Counts {
         self.view_at.store(now, Ordering::Relaxed);
     }
 
-    pub(super) fn view_at(&self) -> Micros {
+    pub(super) fn view_entered_at(&self) -> Micros {
         self.view_at.load(Ordering::Relaxed)
     }
 
@@ -64,7 +64,7 @@ impl Counts {
         self.round_at.store(now, Ordering::Relaxed);
     }
 
-    pub(super) fn round_at(&self) -> Micros {
+    pub(super) fn round_started_at(&self) -> Micros {
         self.round_at.load(Ordering::Relaxed)
     }
 
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_and_replaced_snapshots_do_not_count() {
+    fn markers_and_replaced_snapshots_are_not_counted() {
         let mut timer = SnapshotTimer::default();
         let counts = Counts::default();
         timer.on_record(&last(b""), 1, 100);

@@ -8,7 +8,7 @@ use std::collections::btree_map::Entry;
 
 use tokio::sync::oneshot;
 
-use super::inbox::{Answered, Changed};
+use super::inbox::{ChangeResult, CommandResult};
 use crate::{Rejection, Tag};
 
 /// Number of low bits in a tag that hold the command's index in its group.
@@ -20,29 +20,29 @@ pub(super) const SUBMIT_ALL_MAX_COMMANDS: usize = 1 << INDEX_BITS;
 #[derive(Default)]
 pub(super) struct Waiters {
     waiters: BTreeMap<u64, Waiter>,
-    changes: BTreeMap<Tag, oneshot::Sender<Changed>>,
+    changes: BTreeMap<Tag, oneshot::Sender<ChangeResult>>,
     last: u64,
 }
 
 enum Waiter {
-    One(oneshot::Sender<Answered>),
-    All { missing: usize, answers: Vec<Answered>, reply: oneshot::Sender<Vec<Answered>> },
+    One(oneshot::Sender<CommandResult>),
+    All { missing: usize, answers: Vec<CommandResult>, reply: oneshot::Sender<Vec<CommandResult>> },
 }
 
 impl Waiters {
     /// Adds a caller with one command. Returns the tag.
-    pub(super) fn one(&mut self, reply: oneshot::Sender<Answered>) -> Tag {
+    pub(super) fn add_one(&mut self, reply: oneshot::Sender<CommandResult>) -> Tag {
         self.add(Waiter::One(reply))
     }
 
     /// Adds a caller with `count` commands, and returns the first one's tag. The other tags follow consecutively.
-    pub(super) fn all(&mut self, count: usize, reply: oneshot::Sender<Vec<Answered>>) -> Tag {
+    pub(super) fn all(&mut self, count: usize, reply: oneshot::Sender<Vec<CommandResult>>) -> Tag {
         assert!((1..=SUBMIT_ALL_MAX_COMMANDS).contains(&count), "the handle refuses larger groups");
         self.add(Waiter::All { missing: count, answers: vec![Err(Rejection::Unknown); count], reply })
     }
 
     /// Adds a caller with a membership change. Returns the tag.
-    pub(super) fn change(&mut self, reply: oneshot::Sender<Changed>) -> Tag {
+    pub(super) fn change(&mut self, reply: oneshot::Sender<ChangeResult>) -> Tag {
         self.last += 1;
         let tag = self.last << INDEX_BITS;
         self.changes.insert(tag, reply);
@@ -50,14 +50,14 @@ impl Waiters {
     }
 
     /// Answers a membership change.
-    pub(super) fn answer_change(&mut self, tag: Tag, answer: Changed) {
+    pub(super) fn answer_change(&mut self, tag: Tag, answer: ChangeResult) {
         if let Some(reply) = self.changes.remove(&tag) {
             drop(reply.send(answer));
         }
     }
 
     /// Answers a command.
-    pub(super) fn answer(&mut self, tag: Tag, answer: Answered) {
+    pub(super) fn answer(&mut self, tag: Tag, answer: CommandResult) {
         let number = tag >> INDEX_BITS;
         let index = (tag & (SUBMIT_ALL_MAX_COMMANDS as u64 - 1)) as usize;
         let Entry::Occupied(mut waiter) = self.waiters.entry(number) else { return };
@@ -92,7 +92,7 @@ mod tests {
         let mut waiters = Waiters::default();
         let (one, mut one_answer) = oneshot::channel();
         let (all, mut all_answers) = oneshot::channel();
-        let first = waiters.one(one);
+        let first = waiters.add_one(one);
         let second = waiters.all(2, all);
         waiters.answer(second + 1, Ok(vec![2]));
         assert!(all_answers.try_recv().is_err());

@@ -50,7 +50,7 @@ fn the_process_that_dies() {
     });
 }
 
-fn dies_and_remembers(point: BreakPoint) {
+fn check_crash_loses_nothing(point: BreakPoint) {
     let dir = tempfile::tempdir().expect("a directory");
     run(async {
         let endpoints = crate::cluster::free_endpoints(3).await;
@@ -68,32 +68,32 @@ fn dies_and_remembers(point: BreakPoint) {
 }
 
 #[test]
-fn a_cluster_that_dies_after_the_first_ack_goes_on() {
-    dies_and_remembers(BreakPoint::AfterFirstAck);
+fn a_cluster_recovers_from_a_crash_after_the_first_ack() {
+    check_crash_loses_nothing(BreakPoint::AfterFirstAck);
 }
 
 #[test]
-fn a_cluster_that_dies_before_an_ack_goes_on() {
-    dies_and_remembers(BreakPoint::BeforeAck);
+fn a_cluster_recovers_from_a_crash_before_an_ack() {
+    check_crash_loses_nothing(BreakPoint::BeforeAck);
 }
 
 #[test]
-fn a_cluster_that_dies_on_entering_a_view_goes_on() {
-    dies_and_remembers(BreakPoint::OnEnterView);
+fn a_cluster_recovers_from_a_crash_on_entering_a_view() {
+    check_crash_loses_nothing(BreakPoint::OnEnterView);
 }
 
 #[test]
-fn a_cluster_that_dies_between_prepare_and_accept_goes_on() {
-    dies_and_remembers(BreakPoint::BetweenPrepareAndAccept);
+fn a_cluster_recovers_from_a_crash_between_prepare_and_accept() {
+    check_crash_loses_nothing(BreakPoint::BetweenPrepareAndAccept);
 }
 
 #[test]
-fn a_cluster_that_dies_between_accept_and_decide_goes_on() {
-    dies_and_remembers(BreakPoint::BetweenAcceptAndDecide);
+fn a_cluster_recovers_from_a_crash_between_accept_and_decide() {
+    check_crash_loses_nothing(BreakPoint::BetweenAcceptAndDecide);
 }
 
 #[test]
-fn a_partitioned_primary_answers_nothing_and_the_others_go_on_until_it_is_healed() {
+fn a_partitioned_primary_answers_nothing_until_healed_while_the_others_keep_serving() {
     let dir = tempfile::tempdir().expect("a directory");
     run(async {
         let mut cluster = Cluster::start(dir.path(), 3).await;

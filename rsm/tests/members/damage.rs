@@ -19,9 +19,9 @@ const RING: u64 = 0x20_0000;
 /// Size of a block of the medium in bytes.
 const BLOCK: u64 = 4096;
 /// The content of a damaged block.
-const SPOILT: u8 = 0x5a;
+const CORRUPT_BYTE: u8 = 0x5a;
 /// Delay between the words that the load submits.
-const PACE: Duration = Duration::from_millis(5);
+const SUBMIT_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Submits words one after the other until it is stopped.
 struct Load {
@@ -40,7 +40,7 @@ impl Load {
         let handles = Arc::new(Mutex::new(handles));
         let all = Arc::clone(&handles);
         let task = tokio::spawn(async move {
-            let mut pace = tokio::time::interval(PACE);
+            let mut pace = tokio::time::interval(SUBMIT_INTERVAL);
             while !stopped.load(Ordering::Relaxed) {
                 let known = all.lock().expect("not poisoned").clone();
                 if submit(&known, &word(count.load(Ordering::Relaxed) + 1)).await {
@@ -58,9 +58,9 @@ impl Load {
     }
 
     /// Waits until this many more words have been acknowledged.
-    async fn serves(&self, more: usize) {
+    async fn wait_for_acks(&self, more: usize) {
         let until = self.done.load(Ordering::Relaxed) + more;
-        let mut look = tokio::time::interval(PACE);
+        let mut look = tokio::time::interval(SUBMIT_INTERVAL);
         while self.done.load(Ordering::Relaxed) < until {
             look.tick().await;
         }
@@ -99,7 +99,7 @@ impl Stage {
     /// Three members that have executed this many words and rarely take snapshots.
     async fn with_words(words: usize) -> Stage {
         let dir = tempfile::tempdir().expect("a directory");
-        Stage { cluster: Cluster::start(dir.path(), 3).await, dir }.remembering(words).await
+        Stage { cluster: Cluster::start(dir.path(), 3).await, dir }.after_executing(words).await
     }
 
     /// Three members that have executed this many words, with a snapshot for each
@@ -109,10 +109,10 @@ impl Stage {
         let mut cluster = Cluster::stopped(dir.path(), free_endpoints(3).await);
         cluster.snapshot_every_bytes = snapshot_every_bytes;
         cluster.start_all().await;
-        Stage { cluster, dir }.remembering(words).await
+        Stage { cluster, dir }.after_executing(words).await
     }
 
-    async fn remembering(self, words: usize) -> Stage {
+    async fn after_executing(self, words: usize) -> Stage {
         self.add(1, words).await;
         self.cluster.agree(words).await;
         self
@@ -162,18 +162,18 @@ impl Stage {
 
     /// Damages a stopped backup's store, restarts the backup under load, and checks that all members have all
     /// acknowledged words. Returns the backup's identity before and after.
-    async fn survives(mut self, words: usize, damage: impl FnOnce(&Stage, u64)) -> (Identity, Identity) {
+    async fn check_survives(mut self, words: usize, damage: impl FnOnce(&Stage, u64)) -> (Identity, Identity) {
         let id = self.backup().await;
         let before = self.cluster.handle(id).identity();
         self.cluster.kill(id).await;
         let load = self.load(id, words);
-        load.serves(5).await;
+        load.wait_for_acks(5).await;
         damage(&self, id);
         self.cluster.restart(id).await;
         load.add(self.cluster.handle(id));
-        load.serves(5).await;
+        load.wait_for_acks(5).await;
         let after = self.in_sync(id).await;
-        load.serves(5).await;
+        load.wait_for_acks(5).await;
         let words = load.end().await;
         self.cluster.agree(words).await;
         // It is repaired on the medium too.
@@ -210,13 +210,13 @@ fn ring_end(store: &File) -> u64 {
     }
 }
 
-fn spoil(store: &File, at: u64) {
-    store.write_all_at(&[SPOILT; BLOCK as usize], at / BLOCK * BLOCK).expect("within the store");
+fn corrupt_block(store: &File, at: u64) {
+    store.write_all_at(&[CORRUPT_BYTE; BLOCK as usize], at / BLOCK * BLOCK).expect("within the store");
 }
 
 /// Damages the log of a stopped backup with this many words, and checks that the damage is found
 /// when it starts. Returns the backup's identity before and after.
-fn survives_in_the_log(words: usize, damage: impl FnOnce(&File, u64)) -> (Identity, Identity) {
+fn check_survives_log_damage(words: usize, damage: impl FnOnce(&File, u64)) -> (Identity, Identity) {
     run(async {
         let stage = Stage::with_words(words).await;
         let spoil_log = |stage: &Stage, id| {
@@ -225,37 +225,37 @@ fn survives_in_the_log(words: usize, damage: impl FnOnce(&File, u64)) -> (Identi
             let outcome = stage.opened(id).outcome;
             assert_matches!(outcome, Outcome::Corrupt { .. }, "nothing to repair: {outcome:?}");
         };
-        stage.survives(words, spoil_log).await
+        stage.check_survives(words, spoil_log).await
     })
 }
 
 #[test]
 fn a_damaged_log_is_repaired_while_the_others_serve() {
-    let (before, after) = survives_in_the_log(30, |store, end| spoil(store, RING + (end - RING) / 2));
+    let (before, after) = check_survives_log_damage(30, |store, end| corrupt_block(store, RING + (end - RING) / 2));
     assert_eq!(before, after, "the same store");
 }
 
 #[test]
 fn two_damaged_blocks_are_repaired() {
-    let (before, after) = survives_in_the_log(30, |store, end| {
-        spoil(store, RING + (end - RING) / 4);
-        spoil(store, RING + (end - RING) / 4 * 3);
+    let (before, after) = check_survives_log_damage(30, |store, end| {
+        corrupt_block(store, RING + (end - RING) / 4);
+        corrupt_block(store, RING + (end - RING) / 4 * 3);
     });
     assert_eq!(before, after, "the same store");
 }
 
 #[test]
 fn a_member_without_the_end_of_its_log_starts_as_a_new_incarnation() {
-    let (before, after) = survives_in_the_log(30, |store, end| {
-        spoil(store, end - 2 * BLOCK);
-        spoil(store, end - BLOCK);
+    let (before, after) = check_survives_log_damage(30, |store, end| {
+        corrupt_block(store, end - 2 * BLOCK);
+        corrupt_block(store, end - BLOCK);
     });
     assert_ne!(before.incarnation, after.incarnation);
 }
 
 #[test]
 fn a_member_without_its_log_starts_as_a_new_incarnation() {
-    let (before, after) = survives_in_the_log(10, |store, end| {
+    let (before, after) = check_survives_log_damage(10, |store, end| {
         let zeros = vec![0; usize::try_from(end - RING).expect("a small log")];
         store.write_all_at(&zeros, RING).expect("within the store");
     });
@@ -271,7 +271,7 @@ fn members_with_different_damage_repair_each_other() {
         }
         for (id, eighth) in [(1, 2), (2, 4), (3, 6)] {
             let store = stage.store(id);
-            spoil(&store, RING + (ring_end(&store) - RING) / 8 * eighth);
+            corrupt_block(&store, RING + (ring_end(&store) - RING) / 8 * eighth);
             assert_matches!(stage.opened(id).outcome, Outcome::Corrupt { .. });
         }
         stage.cluster.start_all().await;
@@ -285,7 +285,7 @@ fn members_with_different_damage_repair_each_other() {
 }
 
 #[test]
-fn a_damaged_store_is_not_given_up_while_its_member_is_needed() {
+fn a_damaged_store_is_not_discarded_while_its_member_is_needed() {
     run(async {
         let mut stage = Stage::with_words(10).await;
         let id = stage.backup().await;
@@ -293,8 +293,8 @@ fn a_damaged_store_is_not_given_up_while_its_member_is_needed() {
         stage.cluster.stop_all().await;
         let store = stage.store(id);
         let end = ring_end(&store);
-        spoil(&store, end - BLOCK);
-        spoil(&store, end - 2 * BLOCK);
+        corrupt_block(&store, end - BLOCK);
+        corrupt_block(&store, end - 2 * BLOCK);
         let other = id % 3 + 1;
         stage.cluster.restart(id).await;
         stage.cluster.restart(other).await;
@@ -314,19 +314,19 @@ fn a_damaged_store_is_not_given_up_while_its_member_is_needed() {
 }
 
 /// Flips a bit in the last frame, and destroys the flush proofs of both format versions.
-fn spoil_tail_and_proofs(store: &File) {
+fn corrupt_tail_and_proofs(store: &File) {
     let at = ring_end(store) - BLOCK;
     let mut block = [0; BLOCK as usize];
     store.read_exact_at(&mut block, at).expect("within the store");
     *block.iter_mut().rfind(|byte| **byte != 0).expect("a frame") ^= 1;
     store.write_all_at(&block, at).expect("within the store");
     for proof_offset in [0x2000, 0x3000, 0x2_0000, 0x3_0000] {
-        spoil(store, proof_offset);
+        corrupt_block(store, proof_offset);
     }
 }
 
 /// The viewstamp in a member's `flushed` or `committed` file.
-fn noted(stage: &Stage, id: u64, name: &str) -> Option<Viewstamp> {
+fn noted_viewstamp(stage: &Stage, id: u64, name: &str) -> Option<Viewstamp> {
     let bytes = std::fs::read(stage.dir.path().join(id.to_string()).join(name)).ok()?;
     let (_, note): (u64, &[u8]) = postcard::from_bytes(&bytes).ok()?;
     postcard::from_bytes::<(u128, Viewstamp)>(note).ok().map(|(_, entry)| entry)
@@ -345,9 +345,9 @@ fn s10_a_damaged_tail_whose_flush_is_noted_forms_no_majority_with_a_lagging_memb
         stage.cluster.agree(4).await;
         stage.cluster.kill(primary).await;
         let last = status(stage.cluster.handle(damaged), |status| !status.serving).await.last;
-        until("the note of the flush", || noted(&stage, damaged, "flushed") == Some(last)).await;
+        until("the note of the flush", || noted_viewstamp(&stage, damaged, "flushed") == Some(last)).await;
         stage.cluster.kill(damaged).await;
-        spoil_tail_and_proofs(&stage.store(damaged));
+        corrupt_tail_and_proofs(&stage.store(damaged));
         // Opening the store here drops the tail, so the member finds a clean log.
         assert!(stage.opened(damaged).last_op < last.op);
         stage.cluster.restart(lagging).await;
@@ -366,17 +366,18 @@ fn s10_a_torn_tail_that_only_the_backups_have_flushed_needs_no_third_member() {
         let mut stage = Stage::with_words(3).await;
         let primary = stage.cluster.primary().await;
         let file = stage.dir.path().join(primary.to_string()).join("flushed");
-        until("the note of a flush", || noted(&stage, primary, "flushed").is_some()).await;
+        until("the note of a flush", || noted_viewstamp(&stage, primary, "flushed").is_some()).await;
         let earlier = std::fs::read(&file).expect("it is there");
         stage.add(4, 4).await;
         stage.cluster.agree(4).await;
         let last = Some(status(stage.cluster.handle(primary), |status| status.commit_op > 4).await.last);
-        let is_noted = |id| noted(&stage, id, "flushed") >= last && noted(&stage, id, "committed") >= last;
+        let is_noted =
+            |id| noted_viewstamp(&stage, id, "flushed") >= last && noted_viewstamp(&stage, id, "committed") >= last;
         until("the notes", || (1..=3).all(is_noted)).await;
         for id in [primary, primary % 3 + 1, (primary + 1) % 3 + 1] {
             stage.cluster.kill(id).await;
         }
-        spoil_tail_and_proofs(&stage.store(primary));
+        corrupt_tail_and_proofs(&stage.store(primary));
         std::fs::write(file, earlier).expect("written");
         stage.cluster.restart(primary).await;
         stage.cluster.restart(primary % 3 + 1).await;
@@ -389,9 +390,9 @@ fn the_previous_snapshot_replaces_a_damaged_one() {
     run(async {
         let stage = Stage::with(100, 32 << 10).await;
         let (before, after) = stage
-            .survives(100, |stage, id| {
+            .check_survives(100, |stage, id| {
                 let [(_, newest), (older, _)] = snapshots(stage, id);
-                spoil(&newest, BLOCK);
+                corrupt_block(&newest, BLOCK);
                 assert_eq!(stage.opened(id).snapshot.map(|(meta, _)| meta.op), Some(older));
             })
             .await;
@@ -403,8 +404,11 @@ fn the_previous_snapshot_replaces_a_damaged_one() {
 fn a_member_without_snapshots_starts_as_a_new_incarnation() {
     run(async {
         let stage = Stage::with(100, 32 << 10).await;
-        let (before, after) =
-            stage.survives(100, |stage, id| snapshots(stage, id).iter().for_each(|(_, file)| spoil(file, BLOCK))).await;
+        let (before, after) = stage
+            .check_survives(100, |stage, id| {
+                snapshots(stage, id).iter().for_each(|(_, file)| corrupt_block(file, BLOCK))
+            })
+            .await;
         assert_ne!(before.incarnation, after.incarnation);
     });
 }
@@ -416,7 +420,7 @@ fn a_running_member_repairs_its_log() {
         let id = stage.cluster.primary().await;
         let store = stage.store(id);
         let end = ring_end(&store);
-        spoil(&store, RING + (end - RING) / 2);
+        corrupt_block(&store, RING + (end - RING) / 2);
         // The repair rewrites the second half of the log after the first copy.
         until("the repair of the log", || ring_end(&store) > end + (end - RING) / 3).await;
         stage.add(31, 31).await;
@@ -442,12 +446,12 @@ fn a_running_member_repairs_its_snapshot() {
             let [(op, newest), (older, _)] = snapshots(&stage, id);
             // A snapshot that was under way has replaced the damaged one. Damage the new one, too.
             if op > spoilt {
-                spoil(&newest, BLOCK);
+                corrupt_block(&newest, BLOCK);
                 spoilt = op;
             }
             let mut block = [0; BLOCK as usize];
             newest.read_exact_at(&mut block, BLOCK).expect("within the snapshot");
-            older < op && block != [SPOILT; BLOCK as usize]
+            older < op && block != [CORRUPT_BYTE; BLOCK as usize]
         })
         .await;
     });

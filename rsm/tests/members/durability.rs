@@ -77,7 +77,7 @@ fn in_every_mode_each_member_may_crash_in_turn() {
 }
 
 #[test]
-fn in_every_mode_but_epoch_ss_all_processes_may_crash_at_once() {
+fn every_mode_except_epoch_ss_survives_a_crash_of_all_processes() {
     for mode in [Durability::Nvm, Durability::FullSs, Durability::Ring] {
         run(async {
             let Some(mut stage) = Stage::bootstrapped(mode).await else { return };
@@ -146,7 +146,7 @@ fn a_store_of_one_mode_is_refused_in_another() {
 }
 
 #[test]
-fn settings_that_do_not_fit_the_mode_are_refused() {
+fn settings_incompatible_with_the_mode_are_rejected() {
     run(async {
         let dir = tempfile::tempdir().expect("a directory");
         let cluster = Cluster::start(dir.path(), 1).await;

@@ -72,7 +72,7 @@ impl Cluster {
     }
 
     /// Retries until the result is known. Only for requests that are safe to execute twice.
-    async fn ask(&self, line: &str) -> String {
+    async fn request_with_retry(&self, line: &str) -> String {
         loop {
             let answer = request(&self.endpoints(), line).await;
             if answer != "unknown" {
@@ -96,7 +96,7 @@ fn answer(kv: &mut Kv, op: u64, line: &str) -> String {
 }
 
 #[test]
-fn a_value_survives_a_change_of_the_primary() {
+fn a_value_survives_a_primary_change() {
     let dir = tempfile::tempdir().expect("a directory");
     run(async {
         let mut cluster = Cluster::start(dir.path(), 3).await;
@@ -104,22 +104,22 @@ fn a_value_survives_a_change_of_the_primary() {
         let through_first = [cluster.endpoints[&first].clone()];
         assert_eq!(request(&through_first, "put colour green").await, "ok");
         cluster.crash(first);
-        assert_eq!(cluster.ask("get colour").await, "value green");
+        assert_eq!(cluster.request_with_retry("get colour").await, "value green");
         assert_ne!(cluster.primary().await, first);
-        assert_eq!(cluster.ask("put colour red").await, "ok");
-        assert_eq!(cluster.ask("get colour").await, "value red");
-        assert_eq!(cluster.ask("get size").await, "none");
+        assert_eq!(cluster.request_with_retry("put colour red").await, "ok");
+        assert_eq!(cluster.request_with_retry("get colour").await, "value red");
+        assert_eq!(cluster.request_with_retry("get size").await, "none");
     });
 }
 
 #[test]
-fn one_of_many_compare_and_sets_succeeds() {
+fn only_one_concurrent_compare_and_set_succeeds() {
     let dir = tempfile::tempdir().expect("a directory");
     run(async {
         let cluster = Cluster::start(dir.path(), 3).await;
         for contest in 0..CONTESTS_MAX {
             let key = format!("key-{contest}");
-            assert_eq!(cluster.ask(&format!("put {key} old")).await, "ok");
+            assert_eq!(cluster.request_with_retry(&format!("put {key} old")).await, "ok");
             let mut contenders = JoinSet::new();
             for number in 0..CONTENDERS {
                 let endpoints = cluster.endpoints();
@@ -134,7 +134,7 @@ fn one_of_many_compare_and_sets_succeeds() {
                 answers.iter().filter(|(_, answer)| answer == "ok").map(|(number, _)| *number).collect();
             assert_eq!(winners.len(), 1, "{answers:?}");
             let holds = format!("new-{}", winners[0]);
-            assert_eq!(cluster.ask(&format!("get {key}")).await, format!("value {holds}"));
+            assert_eq!(cluster.request_with_retry(&format!("get {key}")).await, format!("value {holds}"));
             let losers = answers.iter().filter(|(number, _)| *number != winners[0]);
             assert!(
                 losers.map(|(_, answer)| answer).all(|answer| *answer == format!("differs {holds}")),

@@ -6,7 +6,7 @@ use crate::cluster::{Cluster, Words, free_endpoints, run, status};
 use rsm::{Change, ChangeError, Handle, Kind, MemberId, SlotState};
 
 /// Asks the primary for a change.
-async fn make(cluster: &Cluster, change: &Change) -> u64 {
+async fn request_change(cluster: &Cluster, change: &Change) -> u64 {
     loop {
         let primary = cluster.primary().await;
         match cluster.handle(primary).change(change.clone()).await {
@@ -33,7 +33,7 @@ fn members_are_added_and_removed() {
         let address = at.to_string();
         cluster.endpoints.push(at);
         cluster.kinds.push(Kind::Replica);
-        let view = make(&cluster, &Change::Add { member: MemberId(4), address, kind: Kind::Replica }).await;
+        let view = request_change(&cluster, &Change::Add { member: MemberId(4), address, kind: Kind::Replica }).await;
         let seen = cluster.handle(cluster.primary().await).status();
         let slot = seen.view.as_ref().and_then(|view| view.slot(MemberId(4))).cloned();
         assert!(seen.view.as_ref().is_some_and(|seen| seen.number >= view) && slot.is_some(), "{seen:?}");
@@ -44,7 +44,7 @@ fn members_are_added_and_removed() {
 
         let gone = cluster.primary().await % 3 + 1;
         cluster.kill(gone).await;
-        make(&cluster, &Change::Remove { member: MemberId(gone) }).await;
+        request_change(&cluster, &Change::Remove { member: MemberId(gone) }).await;
         assert_eq!(cluster.remember("three").await, 3);
         cluster.restart(gone).await;
         let line = cluster.members[&gone].node.wait().await.expect_err("it stops");
@@ -67,7 +67,7 @@ fn a_replaced_member_may_have_another_address() {
         let at = free_endpoints(1).await.remove(0);
         let address = at.to_string();
         cluster.endpoints[lost as usize - 1] = at;
-        make(&cluster, &Change::Replace { member: MemberId(lost), address }).await;
+        request_change(&cluster, &Change::Replace { member: MemberId(lost), address }).await;
         assert_eq!(cluster.remember("two").await, 2);
         cluster.restart(lost).await;
         is_in_sync(cluster.handle(lost)).await;

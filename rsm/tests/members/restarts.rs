@@ -51,7 +51,7 @@ fn damage_word(cluster: &Cluster, id: u64, number: usize) {
 
 #[cfg(target_os = "linux")]
 #[test]
-fn a_start_reads_only_the_snapshot_the_entries_after_it_and_a_constant() {
+fn startup_reads_only_the_snapshot_later_entries_and_a_fixed_overhead() {
     run(async {
         let dir = tempfile::tempdir().expect("a directory");
         let mut cluster = cluster(&dir, Durability::Nvm).await;

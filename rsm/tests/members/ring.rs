@@ -35,19 +35,19 @@ impl Stage {
         cluster.snapshot_every_bytes = usize::MAX; // as rarely as the log's room allows
         cluster.start_all().await;
         let mut stage = Stage { cluster, words: 0, _dirs: [dir, memory] };
-        stage.goes_on().await;
-        stage.is_whole().await;
+        stage.check_progress().await;
+        stage.wait_until_ring_complete().await;
         Some(stage)
     }
 
     /// Waits until each member's mirror is the member before it.
-    async fn is_whole(&self) {
+    async fn wait_until_ring_complete(&self) {
         let count = self.cluster.endpoints.len() as u64;
         let before = |id: u64| if id == 1 { count } else { id - 1 };
         let is_mirrored = |id: u64| *self.cluster.handle(id).mirror().borrow() == Some(MemberId(before(id)));
         while !(1..=count).all(is_mirrored) {
             for id in 1..=count {
-                self.is_mirrored_by(id, before(id)).await;
+                self.wait_until_mirrored_by(id, before(id)).await;
             }
         }
     }
@@ -56,7 +56,7 @@ impl Stage {
         self.cluster.handle(id).identity()
     }
 
-    async fn is_mirrored_by(&self, id: u64, mirror: u64) {
+    async fn wait_until_mirrored_by(&self, id: u64, mirror: u64) {
         let mut known = self.cluster.handle(id).mirror();
         known.wait_for(|known| *known == Some(MemberId(mirror))).await.expect("it runs");
     }
@@ -72,15 +72,15 @@ impl Stage {
         self.cluster.memory_dir = dir.to_owned();
         for id in 1..=3 {
             self.cluster.kill(id).await;
-            self.goes_on().await;
+            self.check_progress().await;
             self.cluster.restart(id).await;
-            self.goes_on().await;
-            self.is_whole().await;
+            self.check_progress().await;
+            self.wait_until_ring_complete().await;
         }
     }
 
     /// Checks that all running members execute another word.
-    async fn goes_on(&mut self) {
+    async fn check_progress(&mut self) {
         self.words += 1;
         let word = format!("word {}", self.words);
         assert_eq!(self.cluster.remember(&word).await, self.words as u64, "nothing is forgotten");
@@ -98,38 +98,38 @@ impl Stage {
 }
 
 #[test]
-fn after_a_crash_of_its_process_a_member_uses_its_own_memory() {
+fn after_a_process_crash_a_member_uses_its_own_memory() {
     run(async {
         let Some(mut stage) = Stage::bootstrapped(3).await else { return };
         let before = stage.in_sync().await;
         stage.cluster.kill(2).await;
-        stage.goes_on().await;
-        stage.is_mirrored_by(3, 1).await;
+        stage.check_progress().await;
+        stage.wait_until_mirrored_by(3, 1).await;
         stage.cluster.restart(2).await;
-        stage.goes_on().await;
-        stage.is_whole().await;
+        stage.check_progress().await;
+        stage.wait_until_ring_complete().await;
         assert_eq!(stage.in_sync().await, before);
     });
 }
 
 #[test]
-fn after_a_crash_of_its_host_a_member_restores_the_copy_of_its_mirror() {
+fn after_a_host_crash_a_member_is_restored_from_its_mirror() {
     run(async {
         let Some(mut stage) = Stage::bootstrapped(3).await else { return };
         let before = stage.in_sync().await;
         for id in [2, 1] {
             stage.kill_with_host(id).await;
-            stage.goes_on().await;
+            stage.check_progress().await;
             stage.cluster.restart(id).await;
-            stage.goes_on().await;
-            stage.is_whole().await;
+            stage.check_progress().await;
+            stage.wait_until_ring_complete().await;
         }
         assert_eq!(stage.in_sync().await, before, "no member was replaced or out of sync");
     });
 }
 
 #[test]
-fn a_crash_of_two_hosts_of_three_loses_nothing() {
+fn a_crash_of_two_out_of_three_hosts_loses_nothing() {
     run(async {
         let Some(mut stage) = Stage::bootstrapped(3).await else { return };
         let before = [stage.identity(1), stage.identity(2), stage.identity(3)];
@@ -139,8 +139,8 @@ fn a_crash_of_two_hosts_of_three_loses_nothing() {
         assert_eq!(stage.identity(1), before[0], "its mirror is 3");
         stage.cluster.restart(2).await;
         assert_ne!(stage.identity(2), before[1], "its mirror was 1, which has lost that memory");
-        stage.goes_on().await;
-        stage.is_whole().await;
+        stage.check_progress().await;
+        stage.wait_until_ring_complete().await;
         assert_eq!(stage.in_sync().await, [before[0], stage.identity(2), before[2]]);
     });
 }
@@ -168,21 +168,21 @@ fn s14_a_member_waits_for_a_late_mirror_and_refuses_copies_meanwhile() {
         let waits_for = stage.cluster.handle(1).status().waits_for.clone();
         assert!(waits_for.is_some_and(|line| line.contains("once member 3 (its mirror)")));
         stage.cluster.restart(3).await;
-        stage.goes_on().await;
-        stage.is_whole().await;
+        stage.check_progress().await;
+        stage.wait_until_ring_complete().await;
         assert_eq!(stage.in_sync().await, [before[0], stage.identity(2), before[2]]);
     });
 }
 
 #[test]
-fn s14_a_member_gives_up_a_silent_mirror_when_a_primary_serves_without_it() {
+fn s14_a_member_stops_waiting_for_a_silent_mirror_when_a_primary_is_active_without_it() {
     run(async {
         let Some(mut stage) = Stage::bootstrapped(5).await else { return };
         let before = stage.identity(3);
         stage.kill_with_host(3).await;
         stage.cluster.kill(2).await;
         stage.cluster.restart(3).await;
-        stage.goes_on().await;
+        stage.check_progress().await;
         assert_ne!(stage.identity(3), before);
     });
 }
@@ -194,10 +194,10 @@ fn two_members_of_five_are_restored_at_the_same_time() {
         let before = stage.in_sync().await;
         stage.kill_with_host(2).await;
         stage.kill_with_host(4).await;
-        stage.goes_on().await;
+        stage.check_progress().await;
         stage.cluster.restart(4).await;
         stage.cluster.restart(2).await;
-        stage.goes_on().await;
+        stage.check_progress().await;
         assert_eq!(stage.in_sync().await, before);
     });
 }
@@ -211,13 +211,13 @@ fn a_member_is_restored_with_a_snapshot_and_the_log() {
             stage.words += 1;
             stage.cluster.remember(&format!("{word} {count}")).await;
         }
-        stage.is_whole().await;
+        stage.wait_until_ring_complete().await;
         let before = stage.in_sync().await;
         stage.kill_with_host(3).await;
         stage.cluster.restart(3).await;
         let restored = status(stage.cluster.handle(3), |_| true).await;
         assert!(restored.executed_op > 60, "from a snapshot: {}", restored.executed_op);
-        stage.goes_on().await;
+        stage.check_progress().await;
         assert_eq!(stage.in_sync().await, before);
     });
 }
@@ -237,8 +237,8 @@ fn an_incomplete_memory_is_not_used() {
             store.set_control(mark).expect("written");
             store.close().expect("closed");
             stage.cluster.restart(2).await;
-            stage.goes_on().await;
-            stage.is_whole().await;
+            stage.check_progress().await;
+            stage.wait_until_ring_complete().await;
         }
         assert_ne!(marks[0], marks[1], "it was restored from the mirror");
         assert_eq!(stage.in_sync().await, before);
@@ -254,13 +254,13 @@ fn a_member_with_less_room_than_its_mirror_starts_as_a_new_incarnation() {
             stage.words += 1;
             stage.cluster.remember(&format!("{word} {count}")).await;
         }
-        stage.is_whole().await;
+        stage.wait_until_ring_complete().await;
         let before = stage.identity(3);
         stage.kill_with_host(3).await;
         stage.cluster.log_bytes = 4 << 20;
         stage.cluster.restart(3).await;
         assert_ne!(stage.identity(3), before);
-        stage.goes_on().await;
+        stage.check_progress().await;
         assert!(stage.in_sync().await.contains(&stage.identity(3)));
     });
 }
@@ -282,15 +282,15 @@ fn s14_an_outdated_memory_is_refused_unless_the_mirror_replaces_it() {
         assert!(source.expect("a store").lacks_memory, "a restore must not use it either");
 
         stage.cluster.start_all().await;
-        stage.goes_on().await;
-        stage.is_whole().await;
+        stage.check_progress().await;
+        stage.wait_until_ring_complete().await;
         stage.move_memories_to(&first).await;
         assert_eq!(stage.in_sync().await, before);
     });
 }
 
 #[test]
-fn a_directory_that_names_no_memory_accepts_its_memory_and_then_names_it() {
+fn a_directory_with_no_memory_number_accepts_its_memory_and_records_the_number() {
     run(async {
         let Some(mut stage) = Stage::bootstrapped(3).await else { return };
         let file = |stage: &Stage, id| stage.cluster.settings(id).data_dir.join("current-memory");
@@ -300,7 +300,7 @@ fn a_directory_that_names_no_memory_accepts_its_memory_and_then_names_it() {
             std::fs::remove_file(file(&stage, id)).expect("removed");
         }
         stage.cluster.start_all().await;
-        stage.goes_on().await;
+        stage.check_progress().await;
         assert_eq!(std::fs::read(file(&stage, 1)).expect("it is there"), named);
     });
 }

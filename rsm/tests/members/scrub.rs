@@ -61,7 +61,7 @@ impl Stage {
 }
 
 #[test]
-fn a_byte_of_the_log_that_changes_underneath_the_page_cache_is_reported_and_repaired() {
+fn log_corruption_hidden_by_the_page_cache_is_reported_and_repaired() {
     for durability in [Durability::Nvm, Durability::FullSs] {
         run(async {
             let Some(stage) = Stage::start(durability, usize::MAX).await else { return };
@@ -72,7 +72,7 @@ fn a_byte_of_the_log_that_changes_underneath_the_page_cache_is_reported_and_repa
 }
 
 #[test]
-fn a_byte_of_the_snapshot_that_changes_underneath_the_page_cache_is_reported_and_repaired() {
+fn snapshot_corruption_hidden_by_the_page_cache_is_reported_and_repaired() {
     run(async {
         // The words are enough for exactly one snapshot.
         let Some(stage) = Stage::start(Durability::Nvm, 40_000).await else { return };
@@ -83,7 +83,7 @@ fn a_byte_of_the_snapshot_that_changes_underneath_the_page_cache_is_reported_and
 }
 
 #[test]
-fn a_superblock_or_control_record_that_changes_underneath_the_page_cache_is_reported_and_repaired() {
+fn superblock_or_control_record_corruption_hidden_by_the_page_cache_is_reported_and_repaired() {
     for magic in [b"NVM-", b"CTL1"] {
         run(async {
             let Some(stage) = Stage::start(Durability::Nvm, usize::MAX).await else { return };

@@ -64,7 +64,7 @@ fn a_crash_of_all_members_loses_no_answered_command() {
 }
 
 #[test]
-fn a_member_that_was_away_for_long_catches_up() {
+fn a_member_catches_up_after_a_long_absence() {
     let dir = tempfile::tempdir().expect("a directory");
     run(async {
         let mut cluster = Cluster::start(dir.path(), 3).await;
@@ -147,7 +147,7 @@ fn start_error(settings: NodeSettings) -> String {
     line
 }
 
-fn single(dir: &Path) -> NodeSettings {
+fn single_member_settings(dir: &Path) -> NodeSettings {
     let members = vec![(MemberId(1), "127.0.0.1:1".parse().expect("an address"), Kind::Replica)];
     NodeSettings { ring_bytes: 8 << 20, ..NodeSettings::new(MemberId(1), "test", members, dir) }
 }
@@ -156,7 +156,7 @@ fn single(dir: &Path) -> NodeSettings {
 fn single_with_a_word(dir: &Path, stopped: bool) {
     run(async {
         let runtime = tokio::runtime::Handle::current();
-        let (node, handle) = Node::start(single(dir), Words::default(), runtime).expect("starts");
+        let (node, handle) = Node::start(single_member_settings(dir), Words::default(), runtime).expect("starts");
         status(&handle, |status| status.is_primary && status.serving).await;
         assert_eq!(handle.submit(b"word".to_vec(), false).await, Ok(1u64.to_le_bytes().to_vec()));
         if stopped {
@@ -186,7 +186,8 @@ fn a_failed_assertion_stops_the_member() {
     let dir = tempfile::tempdir().expect("a directory");
     run(async {
         let runtime = tokio::runtime::Handle::current();
-        let (node, handle) = Node::start(single(dir.path()), Words::default(), runtime).expect("starts");
+        let (node, handle) =
+            Node::start(single_member_settings(dir.path()), Words::default(), runtime).expect("starts");
         status(&handle, |status| status.is_primary && status.serving).await;
         assert_eq!(handle.submit(BUG.to_vec(), false).await, Err(Rejection::Unknown));
         let line = node.wait().await.expect_err("it cannot go on");
@@ -199,7 +200,7 @@ fn a_failed_assertion_stops_the_member() {
 fn a_store_of_another_member_is_refused() {
     let dir = tempfile::tempdir().expect("a directory");
     single_with_a_word(dir.path(), true);
-    let mut settings = single(dir.path());
+    let mut settings = single_member_settings(dir.path());
     settings.member = MemberId(2);
     settings.members.push((MemberId(2), "127.0.0.1:2".parse().expect("an address"), Kind::Replica));
     let line = start_error(settings);
@@ -211,8 +212,9 @@ fn a_store_in_use_is_refused() {
     let dir = tempfile::tempdir().expect("a directory");
     run(async {
         let runtime = tokio::runtime::Handle::current();
-        let (_node, _handle) = Node::start(single(dir.path()), Words::default(), runtime.clone()).expect("starts");
-        let second = Node::start(single(dir.path()), Words::default(), runtime).map(|_| ());
+        let (_node, _handle) =
+            Node::start(single_member_settings(dir.path()), Words::default(), runtime.clone()).expect("starts");
+        let second = Node::start(single_member_settings(dir.path()), Words::default(), runtime).map(|_| ());
         let line = second.expect_err("refused").to_string();
         assert!(line.contains("in use") && line.contains("stop that process first"), "{line}");
     });
@@ -232,18 +234,18 @@ fn a_damaged_store_is_refused_and_not_changed() {
     }
     assert_eq!(damaged, 1, "only the log contains the word");
     let before = bytes_of(dir.path());
-    let line = start_error(single(dir.path()));
+    let line = start_error(single_member_settings(dir.path()));
     assert!(line.contains("is damaged") && line.contains("move the directory away"), "{line}");
-    let again = start_error(single(dir.path()));
+    let again = start_error(single_member_settings(dir.path()));
     assert_eq!(line, again);
     assert_eq!(before.keys().collect::<Vec<_>>(), bytes_of(dir.path()).keys().collect::<Vec<_>>());
 }
 
 #[test]
-fn settings_that_do_not_fit_are_refused_before_anything_is_written() {
+fn incompatible_settings_are_rejected_before_anything_is_written() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("store");
-    let good = single(&path);
+    let good = single_member_settings(&path);
     let mut unlisted = good.clone();
     unlisted.member = MemberId(7);
     assert!(start_error(unlisted).contains("member 7 is not among the configured members"));
@@ -261,7 +263,7 @@ fn settings_that_do_not_fit_are_refused_before_anything_is_written() {
 }
 
 #[test]
-fn shared_memory_survives_the_end_of_the_process() {
+fn shared_memory_survives_process_exit() {
     let dir = tempfile::tempdir_in("/dev/shm").expect("a directory in memory");
     run(async {
         let mut cluster = Cluster::stopped(dir.path(), crate::cluster::free_endpoints(3).await);

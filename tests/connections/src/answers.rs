@@ -31,7 +31,7 @@ pub(crate) struct Member<'a> {
 
 impl Member<'_> {
     /// When the member will answer a call that arrived at the given time, unless the cluster changes first.
-    pub(crate) fn due(&self, request: &Request, arrived: Duration, now: Duration) -> Option<Duration> {
+    pub(crate) fn answer_time(&self, request: &Request, arrived: Duration, now: Duration) -> Option<Duration> {
         let host = &self.cluster.hosts[self.host];
         let lease = self.scenario.lease;
         match request {

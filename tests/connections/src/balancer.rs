@@ -13,7 +13,7 @@ use crate::network::ClientId;
 use crate::scenario::{Balancer, Failure, Route, Scenario};
 
 /// How long the health checks in the manual's HAProxy configuration take to remove a member.
-const CHECKS_FAIL: Duration = Duration::from_secs(3);
+const HEALTH_CHECK_DELAY: Duration = Duration::from_secs(3);
 
 /// The members remaining in the current round, for each client and load balancer.
 #[derive(Debug, Default)]
@@ -36,7 +36,9 @@ impl Rounds {
             let host = &cluster.hosts[host];
             let refuses = host.failure == Some(Failure::Kill);
             match kind {
-                Balancer::Haproxy => refuses || host.unready_since.is_some_and(|since| now >= since + CHECKS_FAIL),
+                Balancer::Haproxy => {
+                    refuses || host.unready_since.is_some_and(|since| now >= since + HEALTH_CHECK_DELAY)
+                }
                 Balancer::Nginx => refuses,
                 Balancer::Service => false,
             }

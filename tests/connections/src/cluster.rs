@@ -7,9 +7,9 @@ use std::time::Duration;
 use crate::scenario::{Failure, Scenario, Step, Target};
 
 /// How long the members take to notice that the primary's process has died.
-const KILL_NOTICE: Duration = Duration::from_millis(5);
+const KILL_DETECTION_DELAY: Duration = Duration::from_millis(5);
 /// How long a member takes to notice any other loss of contact.
-const SILENCE_NOTICE: Duration = Duration::from_millis(250);
+const SILENCE_DETECTION_DELAY: Duration = Duration::from_millis(250);
 
 /// Position of a host in [`Cluster::hosts`].
 pub(crate) type HostId = usize;
@@ -54,7 +54,7 @@ impl Host {
     }
 
     /// Whether the host is reading its sockets, and can therefore forward or decline a connection.
-    pub(crate) fn moves_bytes(&self) -> bool {
+    pub(crate) fn is_reading_sockets(&self) -> bool {
         matches!(self.failure, None | Some(Failure::Isolate | Failure::Stuck))
     }
 
@@ -87,15 +87,15 @@ impl Cluster {
 
     /// The primary, if it can commit.
     pub(crate) fn active_primary(&self) -> Option<HostId> {
-        (self.is_sound(self.view.primary) && self.has_majority()).then_some(self.view.primary)
+        (self.is_healthy(self.view.primary) && self.has_majority()).then_some(self.view.primary)
     }
 
-    fn is_sound(&self, host: HostId) -> bool {
+    fn is_healthy(&self, host: HostId) -> bool {
         self.hosts[host].failure.is_none() && self.view.hosts.contains(&host)
     }
 
     fn has_majority(&self) -> bool {
-        2 * self.view.hosts.iter().filter(|host| self.is_sound(**host)).count() > self.view.hosts.len()
+        2 * self.view.hosts.iter().filter(|host| self.is_healthy(**host)).count() > self.view.hosts.len()
     }
 
     pub(crate) fn carry_out(&mut self, step: Step) {
@@ -147,7 +147,7 @@ impl Cluster {
     }
 
     fn elect(&mut self) {
-        let successor = self.successors().find(|host| self.is_sound(*host));
+        let successor = self.successors().find(|host| self.is_healthy(*host));
         self.view.primary = successor.expect("a majority is sound");
         self.view.number += 1;
     }
@@ -155,7 +155,7 @@ impl Cluster {
     /// Holds an election if one is due, and lets the members learn what has changed.
     pub(crate) fn settle(&mut self, now: Duration) {
         let is_killed = self.hosts[self.view.primary].failure == Some(Failure::Kill);
-        let noticed = now + if is_killed { KILL_NOTICE } else { SILENCE_NOTICE };
+        let noticed = now + if is_killed { KILL_DETECTION_DELAY } else { SILENCE_DETECTION_DELAY };
         if self.active_primary().is_some() || !self.has_majority() {
             self.next_view = None;
         } else if now >= *self.next_view.get_or_insert(noticed + self.election) {

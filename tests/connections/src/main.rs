@@ -56,7 +56,7 @@ struct Options {
 fn main() -> ExitCode {
     let Options { first, seeds, driver, trace } = Options::parse();
     let scenarios = (first..).map(|seed| (seed, Scenario::draw(seed)));
-    let possible = scenarios.filter(|(_, scenario)| driver.is_none() || replay::is_possible(scenario));
+    let possible = scenarios.filter(|(_, scenario)| driver.is_none() || replay::is_replayable(scenario));
     let chosen = possible.filter(|(_, scenario)| verdict::is_survivable(scenario)).take(seeds);
     let failed = match &driver {
         Some(driver) => replay_all(chosen, driver, trace),

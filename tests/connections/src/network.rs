@@ -70,7 +70,7 @@ struct Line {
     address: Address,
     wanted: Vec<u64>,
     dialled: Duration,
-    stage: Stage,
+    stage: ConnectionState,
     /// The hosts that the connection has reached, each with its run number. If there are two, the first is forwarding.
     path: Vec<(HostId, u32)>,
     /// Each unanswered call, with its id and the time at which it was sent.
@@ -83,7 +83,7 @@ struct Line {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Stage {
+enum ConnectionState {
     /// The client's host has run out of descriptors or ports.
     Failed,
     Connecting,
@@ -94,7 +94,7 @@ enum Stage {
 }
 
 /// The connection has been closed.
-struct Ended;
+struct Closed;
 
 impl<'a> Network<'a> {
     pub(crate) fn new(scenario: &'a Scenario, site: Site) -> Self {
@@ -129,7 +129,7 @@ impl<'a> Network<'a> {
             address,
             wanted,
             dialled: self.now,
-            stage: if can_connect { Stage::Connecting } else { Stage::Failed },
+            stage: if can_connect { ConnectionState::Connecting } else { ConnectionState::Failed },
             path: Vec::new(),
             calls: Vec::new(),
             is_dropped: false,
@@ -141,7 +141,7 @@ impl<'a> Network<'a> {
     }
 
     fn sockets(&self) -> impl Iterator<Item = &Line> {
-        self.lines.values().filter(|line| !line.is_closed && line.stage != Stage::Failed)
+        self.lines.values().filter(|line| !line.is_closed && line.stage != ConnectionState::Failed)
     }
 
     /// How many more descriptors the clients' process can open before it reaches half of its limit.
@@ -176,7 +176,8 @@ impl<'a> Network<'a> {
         for line in self.lines.values() {
             times.push(line.dialled + ROUND_TRIP);
             if let Some(member) = self.member_of(line) {
-                let due = |(_, request, sent): &(_, _, Duration)| member.due(request, *sent + ROUND_TRIP, self.now);
+                let due =
+                    |(_, request, sent): &(_, _, Duration)| member.answer_time(request, *sent + ROUND_TRIP, self.now);
                 times.extend(line.calls.iter().filter_map(due));
             }
         }
@@ -202,7 +203,7 @@ impl<'a> Network<'a> {
             let mut line = self.lines.remove(&id).expect("it was listed");
             match self.move_bytes(id, &mut line) {
                 Ok(()) => drop(self.lines.insert(id, line)),
-                Err(Ended) => self.deliver(id, &line, Arrival::End),
+                Err(Closed) => self.deliver(id, &line, Arrival::End),
             }
         }
         std::mem::take(&mut self.arrivals)
@@ -214,7 +215,7 @@ impl<'a> Network<'a> {
         }
         self.cluster.carry_out(step);
         let Step::Drop { is_behind_proxy, only_idle } = step else { return };
-        for line in self.lines.values_mut().filter(|line| line.stage == Stage::Open && !line.is_dropped) {
+        for line in self.lines.values_mut().filter(|line| line.stage == ConnectionState::Open && !line.is_dropped) {
             let is_idle = line.path.last().is_some_and(|(host, _)| *host != self.cluster.view.primary);
             line.is_dropped = is_idle || !only_idle;
             line.is_dropped_behind_proxy = line.is_dropped && is_behind_proxy;
@@ -223,27 +224,27 @@ impl<'a> Network<'a> {
 
     // ----- one connection
 
-    fn move_bytes(&mut self, id: LineId, line: &mut Line) -> Result<(), Ended> {
+    fn move_bytes(&mut self, id: LineId, line: &mut Line) -> Result<(), Closed> {
         if line.is_closed {
-            return if self.keeps_slot(line) { Ok(()) } else { Err(Ended) };
+            return if self.keeps_slot(line) { Ok(()) } else { Err(Closed) };
         }
         if line.is_dropped || self.now < line.dialled + ROUND_TRIP {
             return Ok(());
         }
-        if line.stage == Stage::Failed {
-            return Err(Ended);
+        if line.stage == ConnectionState::Failed {
+            return Err(Closed);
         }
-        if line.stage == Stage::Connecting {
+        if line.stage == ConnectionState::Connecting {
             self.connect(id, line)?;
         }
-        if line.stage == Stage::Queued {
+        if line.stage == ConnectionState::Queued {
             self.pass_proxy(line)?;
         }
         self.check_path(line)?;
-        if line.stage == Stage::Hello {
+        if line.stage == ConnectionState::Hello {
             self.greet(id, line)?;
         }
-        if line.stage == Stage::Open && self.reaches_member(line) {
+        if line.stage == ConnectionState::Open && self.can_reach_member(line) {
             self.answer_calls(id, line);
         }
         Ok(())
@@ -255,12 +256,12 @@ impl<'a> Network<'a> {
         let Route::Balancers { kind, .. } = self.scenario.route else { return false };
         let Some(&(entry, run)) = line.path.first() else { return false };
         let entry = &self.cluster.hosts[entry];
-        let member_is_mute = line.is_dropped || (entry.run == run && !entry.moves_bytes());
+        let member_is_mute = line.is_dropped || (entry.run == run && !entry.is_reading_sockets());
         let is_close_lost = line.is_dropped && !line.is_dropped_behind_proxy;
         is_close_lost || (kind == Balancer::Haproxy && member_is_mute)
     }
 
-    fn connect(&mut self, id: LineId, line: &mut Line) -> Result<(), Ended> {
+    fn connect(&mut self, id: LineId, line: &mut Line) -> Result<(), Closed> {
         let host = match line.address {
             Address::Host(_) if self.scenario.route == (Route::Aliases { reaches_members: false }) => return Ok(()),
             Address::Host(address) => self.cluster.hosts.iter().rposition(|host| host.address == address),
@@ -270,14 +271,15 @@ impl<'a> Network<'a> {
         match host {
             Some(host) if self.cluster.hosts[host].failure == Some(Failure::PowerOff) => return Ok(()),
             Some(host) => self.reach(line, host)?,
-            None => line.stage = Stage::Queued,
+            None => line.stage = ConnectionState::Queued,
         }
         self.deliver(id, line, Arrival::Connected);
         Ok(())
     }
 
-    fn pass_proxy(&mut self, line: &mut Line) -> Result<(), Ended> {
-        let taken = self.lines.values().filter(|other| other.address == line.address && other.stage > Stage::Queued);
+    fn pass_proxy(&mut self, line: &mut Line) -> Result<(), Closed> {
+        let taken =
+            self.lines.values().filter(|other| other.address == line.address && other.stage > ConnectionState::Queued);
         if taken.count() < self.scenario.limit(Resource::Slots) {
             let Address::Proxy(proxy) = line.address else { unreachable!("only a proxy has a queue") };
             let host = self.rounds.choose(self.scenario, &self.cluster, (line.client, proxy), self.now);
@@ -285,36 +287,36 @@ impl<'a> Network<'a> {
         }
         match self.scenario.route {
             Route::Balancers { kind: Balancer::Haproxy, .. } => Ok(()),
-            _ => Err(Ended),
+            _ => Err(Closed),
         }
     }
 
-    fn reach(&mut self, line: &mut Line, host: HostId) -> Result<(), Ended> {
+    fn reach(&mut self, line: &mut Line, host: HostId) -> Result<(), Closed> {
         if self.cluster.hosts[host].failure == Some(Failure::Kill) {
-            return Err(Ended);
+            return Err(Closed);
         }
         self.records[line.client].dials += u32::from(line.wanted.is_empty() && line.path.is_empty());
         line.path.push((host, self.cluster.hosts[host].run));
-        line.stage = Stage::Hello;
+        line.stage = ConnectionState::Hello;
         Ok(())
     }
 
     /// A connection is closed when a member's process dies. A forwarding member also closes it on learning of a new
     /// primary.
-    fn check_path(&self, line: &Line) -> Result<(), Ended> {
+    fn check_path(&self, line: &Line) -> Result<(), Closed> {
         let hosts = &self.cluster.hosts;
         let has_ended = |(host, run): (HostId, u32)| hosts[host].run != run;
         let is_over = match line.path[..] {
-            [entry, primary] if hosts[entry.0].moves_bytes() => {
+            [entry, primary] if hosts[entry.0].is_reading_sockets() => {
                 has_ended(entry) || has_ended(primary) || hosts[entry.0].view.primary != primary.0
             }
             [entry, ..] => has_ended(entry),
             [] => false,
         };
-        if is_over { Err(Ended) } else { Ok(()) }
+        if is_over { Err(Closed) } else { Ok(()) }
     }
 
-    fn reaches_member(&self, line: &Line) -> bool {
+    fn can_reach_member(&self, line: &Line) -> bool {
         let hosts = &self.cluster.hosts;
         match line.path[..] {
             [(host, _)] => hosts[host].answers(),
@@ -325,25 +327,25 @@ impl<'a> Network<'a> {
         }
     }
 
-    fn greet(&mut self, id: LineId, line: &mut Line) -> Result<(), Ended> {
+    fn greet(&mut self, id: LineId, line: &mut Line) -> Result<(), Closed> {
         let is_forwarding_port = self.scenario.route.has_proxy();
         if let [(entry, _)] = line.path[..]
             && let host = &self.cluster.hosts[entry]
-            && host.moves_bytes()
+            && host.is_reading_sockets()
         {
             let primary = host.view.primary;
             if !line.wanted.is_empty() {
                 let is_allowed = !is_forwarding_port || self.scenario.allows_spares;
                 if !is_allowed || !line.wanted.contains(&host.member) {
-                    return Err(Ended);
+                    return Err(Closed);
                 }
             } else if is_forwarding_port && host.has_primary(self.now) && primary != entry {
                 // A member that cannot reach the primary answers the client itself.
                 drop(self.reach(line, primary));
             }
         }
-        if self.reaches_member(line) {
-            line.stage = Stage::Open;
+        if self.can_reach_member(line) {
+            line.stage = ConnectionState::Open;
             let (host, _) = line.path[line.path.len() - 1];
             self.deliver(id, line, Arrival::Welcome { member: self.cluster.hosts[host].member });
         }
@@ -360,7 +362,7 @@ impl<'a> Network<'a> {
         let member = self.member_of(line).expect("an open connection has a path");
         let now = self.now;
         let is_due = |(_, request, sent): &mut (_, Request, Duration)| {
-            member.due(request, *sent + ROUND_TRIP, now).is_some_and(|due| now >= due)
+            member.answer_time(request, *sent + ROUND_TRIP, now).is_some_and(|due| now >= due)
         };
         let due = line.calls.extract_if(.., is_due);
         let answers: Vec<_> = due.map(|(call, request, sent)| (call, member.answer(request, now), sent)).collect();

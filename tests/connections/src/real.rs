@@ -72,7 +72,7 @@ impl Real {
 
     pub(crate) fn act(&mut self, network: &mut Network<'_>) {
         while let Some((&socket, _)) = self.dials.iter().find(|(_, dial)| network.now >= dial.deadline) {
-            self.end(network, socket, true);
+            self.on_socket_closed(network, socket, true);
         }
         loop {
             // The guard is dropped at once, which leaves its lock in the cache.
@@ -135,7 +135,7 @@ impl Real {
             PoolEffect::Close(socket) => self.close(network, socket),
             PoolEffect::AskStatus(socket) => self.call(network, socket, Request::Status {}),
             PoolEffect::OfferDescriptor(socket) if network.descriptors_to_spare() < 0 => {
-                self.end(network, socket, false)
+                self.on_socket_closed(network, socket, false)
             }
             PoolEffect::OfferDescriptor(_) | PoolEffect::Report(_) => {}
         }
@@ -155,7 +155,7 @@ impl Real {
     }
 
     /// Handles a failed dial or a closed spare connection.
-    fn end(&mut self, network: &mut Network<'_>, socket: SocketId, is_timeout: bool) {
+    fn on_socket_closed(&mut self, network: &mut Network<'_>, socket: SocketId, is_timeout: bool) {
         let event = if self.dials.contains_key(&socket) {
             PoolEvent::DialFailed { answer: String::new(), cause: Cause::Other, is_timeout }
         } else {
@@ -177,7 +177,7 @@ impl Real {
                 dial.deadline = dial.welcome_deadline;
                 return;
             }
-            Arrival::End => return self.end(network, socket, false),
+            Arrival::End => return self.on_socket_closed(network, socket, false),
             Arrival::Welcome { member } => {
                 self.dials.remove(&socket);
                 ClerkEvent::Pool(socket, PoolEvent::Welcomed { member, allows_spares: network.scenario.allows_spares })

@@ -39,7 +39,7 @@ enum Action {
 type SocketId = (Address, u64);
 
 /// Whether a driver can replay the scenario. A driver runs a single client and cannot limit its file descriptors.
-pub(crate) fn is_possible(scenario: &Scenario) -> bool {
+pub(crate) fn is_replayable(scenario: &Scenario) -> bool {
     scenario.holders == 1 && scenario.scarce != Some(Resource::Descriptors)
 }
 

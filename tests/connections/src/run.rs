@@ -9,7 +9,7 @@ use crate::address::{Address, Site};
 use crate::naive::Naive;
 use crate::network::{Arrival, ClientId, LineId, Network, Record};
 use crate::real::Real;
-use crate::scenario::{ARRIVAL, Scenario};
+use crate::scenario::{START_WINDOW, Scenario};
 
 /// Which client the holders use. Newcomers are always naive, because they only test whether the holders leave enough
 /// resources for others.
@@ -50,7 +50,7 @@ pub(crate) fn run(scenario: &Scenario, kind: Kind, traces: bool) -> Vec<Record> 
 impl Clients {
     pub(crate) fn new(scenario: &Scenario, kind: Kind) -> Self {
         let random = &mut Random(!scenario.luck);
-        let mut starts: Vec<_> = (0..scenario.holders).map(|_| ARRIVAL.mul_f64(fraction(random))).collect();
+        let mut starts: Vec<_> = (0..scenario.holders).map(|_| START_WINDOW.mul_f64(fraction(random))).collect();
         starts.extend(&scenario.newcomers);
         let lots: Vec<f64> = starts.iter().map(|_| fraction(random)).collect();
         let naive = |(id, start): (usize, Duration)| Naive::new(id, lots[id], Address::configured(scenario), start);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use test_size::Random;
 
 /// The holders start at random times before this one, so that their renewals are not in step.
-pub(crate) const ARRIVAL: Duration = Duration::from_secs(3);
+pub(crate) const START_WINDOW: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Debug)]
 pub(crate) struct Scenario {
@@ -116,7 +116,7 @@ impl Scenario {
         let random = &mut Random(seed);
         let members = pick(random, &[3, 3, 3, 5]);
         let route = draw_route(random, members);
-        let scarce = draw_scarce(random, route);
+        let scarce = draw_scarce_resource(random, route);
         // An operator only allows spare connections if the load balancer has room for them.
         let has_room = !matches!(scarce, Some(Resource::Slots | Resource::Ports));
         let mut scenario = Scenario {
@@ -132,7 +132,7 @@ impl Scenario {
             election: Duration::from_millis(pick(random, &[20, 20, 20, 500, 2000])),
             steps: Vec::new(),
             newcomers: Vec::new(),
-            end: ARRIVAL,
+            end: START_WINDOW,
         };
 
         scenario.wait(random, 2_000, 20_000);
@@ -231,7 +231,7 @@ fn draw_route(random: &mut Random, members: u64) -> Route {
     }
 }
 
-fn draw_scarce(random: &mut Random, route: Route) -> Option<Resource> {
+fn draw_scarce_resource(random: &mut Random, route: Route) -> Option<Resource> {
     match random.below(8) {
         0 => Some(Resource::Descriptors),
         1 => Some(Resource::Ports),

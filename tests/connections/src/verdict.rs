@@ -12,9 +12,9 @@ use crate::scenario::Scenario;
 const KILL_MARGIN: Duration = Duration::from_millis(250);
 /// If a new client connects within this time alongside naive holders, it must connect within twice this time alongside
 /// real ones.
-const ENTRY: Duration = Duration::from_secs(3);
+const NEW_CLIENT_CONNECT_TIME: Duration = Duration::from_secs(3);
 /// A seed fails only if naive clients do better in all of this many runs.
-const DRAWS: u64 = 100;
+const NAIVE_RUNS: u64 = 100;
 /// Total number of dials that a client may make to find one particular member behind a load balancer.
 const BLIND_DIALS: u32 = 16;
 
@@ -44,7 +44,7 @@ pub(crate) fn judge(scenario: &Scenario, real: &[Record]) -> Result<(), String> 
         compare(scenario, &run(&redrawn, Kind::Naive, false), real)
     };
     let verdict = against(0);
-    if verdict.is_err() && (1..DRAWS).all(|draw| against(draw).is_err()) { verdict } else { Ok(()) }
+    if verdict.is_err() && (1..NAIVE_RUNS).all(|draw| against(draw).is_err()) { verdict } else { Ok(()) }
 }
 
 fn compare(scenario: &Scenario, naive: &[Record], real: &[Record]) -> Result<(), String> {
@@ -68,7 +68,7 @@ fn compare(scenario: &Scenario, naive: &[Record], real: &[Record]) -> Result<(),
 
     for (client, &start) in (scenario.holders..).zip(&scenario.newcomers) {
         let enters_within = |records: &[Record], time| records[client].opened.is_some_and(|it| it <= start + time);
-        if enters_within(naive, ENTRY) && !enters_within(real, 2 * ENTRY) {
+        if enters_within(naive, NEW_CLIENT_CONNECT_TIME) && !enters_within(real, 2 * NEW_CLIENT_CONNECT_TIME) {
             return Err(format!("a new client has not got in at {start:.2?}"));
         }
     }

@@ -33,7 +33,7 @@ SUITES_AT_ONCE is the number of test programs that run at a time. It is 3 by def
 const DEFAULT_TIER: &str = "quick";
 const DEFAULT_SUITES_AT_ONCE: usize = 3;
 /// Seeds derived from the working tree stay below this number, so that a command can multiply them.
-const SEED_END: u64 = 1_000_000_000;
+const SEED_LIMIT: u64 = 1_000_000_000;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Action {
@@ -82,7 +82,7 @@ impl<'a> Arguments<'a> {
                 "--tier" => tiers.push(value()?),
                 "--changed" => {
                     let base = words.next_if(|next| !next.starts_with('-'));
-                    changed_paths.extend(changes::since(&base.unwrap_or_else(changes::default_base), table)?);
+                    changed_paths.extend(changes::changed_since(&base.unwrap_or_else(changes::default_base), table)?);
                 }
                 "--only" => only = Some(value()?),
                 "--seed" => seed = Some(value()?.parse().context("--seed needs a number")?),
@@ -125,7 +125,7 @@ impl<'a> Arguments<'a> {
             changed_paths,
             cargo_selections,
             only,
-            seed: seed.or_else(seed_of_tree).unwrap_or(1),
+            seed: seed.or_else(working_tree_seed).unwrap_or(1),
             suites_at_once: suites_at_once()?,
             is_verbose,
             is_default,
@@ -135,11 +135,11 @@ impl<'a> Arguments<'a> {
 
 /// Any change to the files gives a new seed, while a rerun on the same files repeats the first run. Returns `None`
 /// outside a Git repository.
-fn seed_of_tree() -> Option<u64> {
+fn working_tree_seed() -> Option<u64> {
     let output = Command::new("git").args(["rev-parse", "HEAD^{tree}"]).output().ok()?;
     let hash = String::from_utf8(output.stdout).ok()?;
     let number = u64::from_str_radix(hash.get(..10)?, 16).ok()?;
-    Some(number % SEED_END)
+    Some(number % SEED_LIMIT)
 }
 
 fn suites_at_once() -> Result<usize> {

@@ -38,15 +38,15 @@ pub(crate) fn default_base() -> String {
 }
 
 /// The paths that have changed since the branch left `base`, including uncommitted changes and untracked files.
-pub(crate) fn since<'a>(base: &str, table: &'a Table) -> Result<Vec<ChangedPath<'a>>> {
+pub(crate) fn changed_since<'a>(base: &str, table: &'a Table) -> Result<Vec<ChangedPath<'a>>> {
     // With rename detection, Git would list only the new path of a moved file.
     let mut paths = paths_from_git(&["diff", "-z", "--name-only", "--no-renames", "--merge-base", base, "--"])?;
     paths.extend(paths_from_git(&["ls-files", "-z", "--others", "--exclude-standard"])?);
     ensure!(!paths.is_empty(), "nothing has changed since '{base}', so no suite is selected");
-    Ok(paths.into_iter().map(|path| ChangedPath { claims: claims(&path, table), path }).collect())
+    Ok(paths.into_iter().map(|path| ChangedPath { claims: suites_for_path(&path, table), path }).collect())
 }
 
-fn claims<'a>(path: &str, table: &'a Table) -> BTreeSet<&'a str> {
+fn suites_for_path<'a>(path: &str, table: &'a Table) -> BTreeSet<&'a str> {
     let rows = table.changes.iter().filter(|(pattern, _)| matches(pattern, path));
     rows.flat_map(|(_, suites)| suites).map(String::as_str).collect()
 }

@@ -9,7 +9,7 @@ use std::{io, thread};
 
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
-use crate::processes::{self, Family};
+use crate::processes::{self, ProcessTree};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -41,14 +41,14 @@ pub(crate) enum Kind {
 }
 
 /// Why a job ended.
-pub(crate) enum End {
+pub(crate) enum EndReason {
     Exited(ExitStatus),
     TimedOut,
     Interrupted,
 }
 
-pub(crate) struct Ended {
-    pub(crate) end: End,
+pub(crate) struct JobResult {
+    pub(crate) end: EndReason,
     pub(crate) duration: Duration,
     /// The job's CPU time, including all processes that it waited for.
     pub(crate) cpu: Duration,
@@ -60,38 +60,38 @@ pub(crate) fn supervise(
     limit: Duration,
     log: &Path,
     is_interrupted: &AtomicBool,
-) -> io::Result<Ended> {
+) -> io::Result<JobResult> {
     // With a pipe, the runner would wait for each process that a failed test has left behind.
     let output = File::options().append(true).create_new(true).open(log)?;
     command.stdin(Stdio::null()).stderr(output.try_clone()?).stdout(output);
 
     let started = Instant::now();
-    let (mut child, mut family) = Family::spawn(command)?;
+    let (mut child, mut family) = ProcessTree::spawn(command)?;
     let early_end = loop {
         let has_exited = has_exited(&child)?;
         // Ctrl-C also reaches the job, so it can be the cause of the exit.
         if is_interrupted.load(Ordering::SeqCst) {
-            break Some(End::Interrupted);
+            break Some(EndReason::Interrupted);
         }
         if has_exited {
             break None;
         }
         if started.elapsed() > limit {
-            break Some(End::TimedOut);
+            break Some(EndReason::TimedOut);
         }
         thread::sleep(POLL_INTERVAL);
     };
     let duration = started.elapsed();
     // Even a job that has exited can have left a server behind, which would disturb the later jobs.
-    family.end();
+    family.terminate();
 
     let cpu = processes::cpu_time(Pid::from_child(&child));
     let end = match early_end {
         // A process that hangs in the kernel survives even SIGKILL, so the runner does not wait for this child.
         Some(end) => end,
-        None => End::Exited(child.wait()?),
+        None => EndReason::Exited(child.wait()?),
     };
-    Ok(Ended { end, duration, cpu })
+    Ok(JobResult { end, duration, cpu })
 }
 
 /// Does not reap the child, so its id stays reserved and its CPU time readable.

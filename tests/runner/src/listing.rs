@@ -6,7 +6,7 @@ use humantime::format_duration;
 
 use crate::arguments::Arguments;
 use crate::table::{Suite, Table};
-use crate::test_programs::command_of_selection;
+use crate::test_programs::selection_command;
 
 pub(crate) fn all_suites(table: &Table) -> String {
     let mut lines = vec!["Suites, with their tiers:".to_owned()];
@@ -28,7 +28,7 @@ pub(crate) fn all_suites(table: &Table) -> String {
 pub(crate) fn plan(table: &Table, arguments: &Arguments<'_>) -> String {
     let mut lines = vec![format!("seed={}\n{}", arguments.seed, table.variables.trim())];
     for selection in &arguments.cargo_selections {
-        lines.push(format!("\n{} {selection}", command_of_selection(selection)));
+        lines.push(format!("\n{} {selection}", selection_command(selection)));
     }
 
     let mut built = Vec::new();

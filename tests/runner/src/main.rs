@@ -32,7 +32,7 @@ use table::Table;
 const CANNOT_START: u8 = 2;
 
 fn main() -> ExitCode {
-    match act() {
+    match try_main() {
         Ok(status) => status,
         Err(error) => {
             eprintln!("tests/run: {error:#}");
@@ -41,7 +41,7 @@ fn main() -> ExitCode {
     }
 }
 
-fn act() -> anyhow::Result<ExitCode> {
+fn try_main() -> anyhow::Result<ExitCode> {
     let table = Table::read()?;
     let arguments = Arguments::parse(std::env::args().skip(1), &table)?;
     for changed in &arguments.changed_paths {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::counts::{self, Counts, pytest_counts, reports_a_skip};
-use crate::job::{End, Job, Kind};
+use crate::job::{EndReason, Job, Kind};
 
 #[derive(Default)]
 pub(crate) struct Outcome {
@@ -15,15 +15,15 @@ pub(crate) struct Outcome {
 }
 
 impl Outcome {
-    pub(crate) fn of_job(job: &Job, end: &End, log: &str) -> Outcome {
+    pub(crate) fn of_job(job: &Job, end: &EndReason, log: &str) -> Outcome {
         let skips: BTreeSet<String> = log.lines().filter(|line| reports_a_skip(line)).map(str::to_owned).collect();
         let failure = match end {
-            End::Exited(status) if status.success() => {
-                missing_results(log).or_else(|| unmatched_filter(&job.kind, log)).or_else(|| refusal(&skips))
+            EndReason::Exited(status) if status.success() => {
+                missing_results(log).or_else(|| unmatched_filter(&job.kind, log)).or_else(|| skip_error_in_ci(&skips))
             }
-            End::Exited(status) => Some(status.to_string()),
-            End::TimedOut => Some(format!("it exceeded its limit of {}", humantime::format_duration(job.limit))),
-            End::Interrupted => Some("interrupted".to_owned()),
+            EndReason::Exited(status) => Some(status.to_string()),
+            EndReason::TimedOut => Some(format!("it exceeded its limit of {}", humantime::format_duration(job.limit))),
+            EndReason::Interrupted => Some("interrupted".to_owned()),
         };
 
         let reported = counts::reported(log, &skips);
@@ -41,7 +41,7 @@ impl Outcome {
     /// The outcome of a suite that cannot run on this machine.
     pub(crate) fn skipped(line: String) -> Outcome {
         let skips = BTreeSet::from([line]);
-        match refusal(&skips) {
+        match skip_error_in_ci(&skips) {
             Some(reason) => Outcome { skips, ..Outcome::failed(reason) },
             None => Outcome { skips, counts: Counts { skipped: 1, ..Counts::default() }, failure: None },
         }
@@ -53,7 +53,7 @@ impl Outcome {
 }
 
 /// CI has every tool installed, so a skip there means lost test coverage.
-fn refusal(skips: &BTreeSet<String>) -> Option<String> {
+fn skip_error_in_ci(skips: &BTreeSet<String>) -> Option<String> {
     let is_refused = !skips.is_empty() && std::env::var_os("CI").is_some();
     is_refused.then(|| "CI must not skip a test".to_owned())
 }

@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const TICK: Duration = Duration::from_millis(10);
 
 /// The processes of one job.
-pub(crate) struct Family {
+pub(crate) struct ProcessTree {
     /// The job's entry in the environment, as `NAME=1`.
     mark: String,
     /// All members found so far. They remain members after their parents exit.
@@ -29,31 +29,31 @@ pub(crate) struct Family {
 /// A process id with its start time, because Linux reuses ids.
 type Identity = (i32, u64);
 
-impl Family {
-    pub(crate) fn spawn(mut command: Command) -> io::Result<(Child, Family)> {
+impl ProcessTree {
+    pub(crate) fn spawn(mut command: Command) -> io::Result<(Child, ProcessTree)> {
         static JOBS: AtomicU64 = AtomicU64::new(0);
         // Each job uses a unique variable name, so the jobs of a nested run keep the outer job's mark.
         let name = format!("TEST_JOB_{}_{}", std::process::id(), JOBS.fetch_add(1, Ordering::Relaxed));
         let child = command.env(&name, "1").spawn()?;
         let first = Process::read(Pid::from_child(&child)).map(|process| process.identity());
-        Ok((child, Family { mark: format!("{name}=1"), known: first.into_iter().collect() }))
+        Ok((child, ProcessTree { mark: format!("{name}=1"), known: first.into_iter().collect() }))
     }
 
     /// Asks all processes to exit, and kills those that remain.
-    pub(crate) fn end(&mut self) {
+    pub(crate) fn terminate(&mut self) {
         // A process that a test has stopped handles SIGTERM only after SIGCONT.
-        let members = self.living_members();
+        let members = self.live_processes();
         send(&members, Signal::TERM);
         send(&members, Signal::CONT);
         let asked = Instant::now();
-        while asked.elapsed() < GRACE && !self.living_members().is_empty() {
+        while asked.elapsed() < GRACE && !self.live_processes().is_empty() {
             thread::sleep(POLL_INTERVAL);
         }
 
         // A member can start a process between the search and the signal, so both are repeated.
         let killed = Instant::now();
         while killed.elapsed() < GRACE {
-            let members = self.living_members();
+            let members = self.live_processes();
             if members.is_empty() {
                 return;
             }
@@ -62,7 +62,7 @@ impl Family {
         }
     }
 
-    fn living_members(&mut self) -> Vec<Pid> {
+    fn live_processes(&mut self) -> Vec<Pid> {
         let (mut members, mut others): (Vec<Process>, Vec<Process>) = Process::all()
             .into_iter()
             .partition(|process| self.known.contains(&process.identity()) || process.has_variable(&self.mark));

@@ -19,9 +19,9 @@ use crate::table::{Suite, Table};
 use crate::test_programs::{self, StartedTests, TestProgram};
 
 /// Niceness of a CPU-bound test binary. It yields to real members, whose heartbeats have deadlines.
-const COMPUTING: u8 = 10;
+const CPU_BOUND_NICENESS: u8 = 10;
 /// The exit status of a shell after Ctrl-C.
-const INTERRUPTED: u8 = 130;
+const EXIT_INTERRUPTED: u8 = 130;
 
 /// Defaults for Rust tests. Most of them spend their time waiting, so they get more threads than a small machine has
 /// cores. Property tests use fresh seeds only in long runs.
@@ -111,7 +111,7 @@ impl<'a> Run<'a> {
         let has_passed = self.report.summarize(&self.directory);
         if self.is_interrupted() {
             print("The run was interrupted, so some suites have not started.");
-            return ExitCode::from(INTERRUPTED);
+            return ExitCode::from(EXIT_INTERRUPTED);
         }
         if self.arguments.is_default {
             print("This was the quick selection. 'tests/run --list' names all suites.");
@@ -124,8 +124,8 @@ impl<'a> Run<'a> {
         Job {
             name: selection.to_owned(),
             suite: selection.to_owned(),
-            kind: Kind::Selection { filters: test_programs::filters_of_selection(selection) },
-            script: format!("{RUST_DEFAULTS}\nexec {} \"$@\"", test_programs::command_of_selection(selection)),
+            kind: Kind::Selection { filters: test_programs::selection_filters(selection) },
+            script: format!("{RUST_DEFAULTS}\nexec {} \"$@\"", test_programs::selection_command(selection)),
             arguments: selection.split_whitespace().map(str::to_owned).collect(),
             limit: self.table.selection_limit,
             nice: 0,
@@ -229,7 +229,7 @@ impl<'a> Run<'a> {
             script: self.with_environment(suite, &format!("{RUST_DEFAULTS}\nexec env -C \"$@\"")),
             arguments,
             limit: suite.limit,
-            nice: if is_computing { suite.nice.max(COMPUTING) } else { suite.nice },
+            nice: if is_computing { suite.nice.max(CPU_BOUND_NICENESS) } else { suite.nice },
             repeat: vec![suite.name.clone(), "--only".to_owned(), label],
         })
     }

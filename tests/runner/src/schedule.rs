@@ -13,7 +13,7 @@ use crate::run::Run;
 use crate::table::{ALONE, SHARED, Suite, Table};
 
 /// Niceness of a build that runs alongside tests, whose members have heartbeat deadlines.
-const BUILD_BESIDE_TESTS: u8 = 10;
+const BACKGROUND_BUILD_NICENESS: u8 = 10;
 
 /// Runs everything that the arguments select, and returns once it has all finished.
 pub(crate) fn run_suites(run: &Run<'_>, table: &Table, arguments: &Arguments<'_>) {
@@ -38,7 +38,7 @@ pub(crate) fn run_suites(run: &Run<'_>, table: &Table, arguments: &Arguments<'_>
                 }
                 SHARED => {
                     // The main thread builds, so the jobs of earlier suites keep all threads of the lane.
-                    let nice = if lanes.open.contains_key(SHARED) { BUILD_BESIDE_TESTS } else { suite.nice };
+                    let nice = if lanes.open.contains_key(SHARED) { BACKGROUND_BUILD_NICENESS } else { suite.nice };
                     for job in run.prepare(suite, nice) {
                         lanes.add(SHARED, move || run.execute(&job));
                     }

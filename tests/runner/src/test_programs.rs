@@ -75,7 +75,7 @@ impl TestProgram {
 }
 
 /// The filters in a `cargo test` argument string.
-pub(crate) fn filters_of_selection(selection: &str) -> Vec<String> {
+pub(crate) fn selection_filters(selection: &str) -> Vec<String> {
     let mut filters = Vec::new();
     let mut words = selection.split_whitespace();
     while let Some(word) = words.next() {
@@ -116,7 +116,7 @@ impl StartedTests {
 }
 
 /// The command to run for a `cargo test` argument string, not including the arguments themselves.
-pub(crate) fn command_of_selection(selection: &str) -> &'static str {
+pub(crate) fn selection_command(selection: &str) -> &'static str {
     let names_a_package = selection.split_whitespace().any(|word| word == "-p" || word.starts_with("--package"));
     if names_a_package {
         // With the whole workspace, Cargo would also build each crate that depends on that package.

@@ -45,21 +45,21 @@ fn a_run_that_passes_counts_each_test_and_each_script() {
 }
 
 #[test]
-fn the_tests_of_pytest_count_one_by_one() {
+fn pytest_tests_are_counted_individually() {
     let summary =
         "echo '=== 2 failed, 5 passed, 3 skipped, 7 deselected, 1 error in 61.02s (0:01:01) ==='; echo end; false";
     Checkout::new(&[script("python", summary)]).run(&[]).expect(1, "tests: 5 passed, 3 failed, 3 skipped");
 }
 
 #[test]
-fn a_failed_test_fails_the_run_and_its_command_repeats_it() {
+fn a_failed_test_fails_the_run_and_its_printed_command_reruns_it() {
     let checkout = Checkout::new(&[suite("unit", "cargo = '--lib'"), script("later", "true")]);
     checkout.write_crate(r#"#[test] fn right() {} #[test] fn wrong() { panic!("the cause") }"#);
     let run = Run::finish(checkout.start(&[], &[("PLUMERIA_SEED", "7")]));
     run.expect(1, "tests: 2 passed, 1 failed, 0 skipped");
     run.expect(1, "    | the cause");
     run.expect(1, "  repeat it with: PLUMERIA_SEED=7 tests/run unit --only --lib");
-    assert!(run.log_of_failure().contains("test wrong ... FAILED"));
+    assert!(run.failure_log().contains("test wrong ... FAILED"));
 
     checkout.run(&["unit", "--only", "--lib"]).expect(1, "tests: 1 passed, 1 failed, 0 skipped");
 }
@@ -74,30 +74,30 @@ fn a_script_fails_at_its_first_failed_command_and_is_repeated_with_its_seed() {
 }
 
 #[test]
-fn a_hung_suite_is_ended_with_its_processes_and_fails_by_name() {
+fn a_hung_suite_is_killed_with_its_processes_and_reported_by_name() {
     let checkout = Checkout::new(&[script("hung", HANG).replace("10m", "10s"), script("later", "true")]);
     let run = checkout.run(&[]);
     run.expect(1, "failed: hung (it exceeded its limit of 10s)");
     run.expect(1, "tests: 1 passed, 1 failed, 0 skipped");
-    checkout.expect_no_process_of_the_hang();
+    checkout.expect_no_hung_processes();
 }
 
 #[test]
-fn the_processes_that_a_passed_suite_leaves_behind_are_ended() {
+fn processes_left_behind_by_a_passing_suite_are_killed() {
     let checkout = Checkout::new(&[script("leaks", "for _ in 1 2 3; do sleep 600 & echo $! >> pids; done")]);
     checkout.run(&[]).expect(0, "tests: 1 passed, 0 failed, 0 skipped");
-    checkout.expect_no_process_of_the_hang();
+    checkout.expect_no_hung_processes();
 }
 
 #[test]
-fn an_interrupt_ends_all_processes_and_starts_no_further_suite() {
+fn an_interrupt_stops_all_processes_and_starts_no_further_suite() {
     let checkout = Checkout::new(&[script("hung", HANG), script("later", "touch later")]);
     let runner = checkout.start(&[], &[]);
     wait_until("the processes start", || checkout.read("pids").lines().count() == 3);
     kill_process(Pid::from_child(&runner), Signal::INT).unwrap();
 
     Run::finish(runner).expect(130, "failed: hung (interrupted)");
-    checkout.expect_no_process_of_the_hang();
+    checkout.expect_no_hung_processes();
     assert!(!checkout.has("later"));
 }
 
@@ -111,7 +111,7 @@ fn a_crashed_test_program_counts_as_a_failed_test() {
 }
 
 #[test]
-fn a_test_that_exits_with_success_fails_its_program() {
+fn a_test_that_calls_exit_with_status_zero_fails_its_binary() {
     let checkout = Checkout::new(&[
         suite("unit", "cargo = '--lib'"),
         script("python", "echo '=== test session starts ==='; echo 'test_a.py F'"),
@@ -125,7 +125,7 @@ fn a_test_that_exits_with_success_fails_its_program() {
 }
 
 #[test]
-fn a_failed_build_of_tests_shows_the_message_of_the_compiler() {
+fn a_failed_test_build_shows_the_compiler_message() {
     let checkout = Checkout::new(&[suite("unit", "cargo = '--lib'"), script("later", "true")]);
     checkout.write_crate(r#"compile_error!("the cause");"#);
     let run = checkout.run(&[]);
@@ -242,7 +242,7 @@ fn a_second_run_does_not_erase_the_failure_of_the_first() {
     let first = Run::finish(first);
     second.expect(0, "tests: 1 passed, 0 failed, 0 skipped");
     first.expect(1, "tests: 1 passed, 1 failed, 0 skipped");
-    assert_eq!(first.log_of_failure(), "the cause\n");
+    assert_eq!(first.failure_log(), "the cause\n");
 }
 
 #[test]
@@ -345,7 +345,7 @@ fn the_summary_has_the_duration_of_every_suite_with_its_builds() {
 }
 
 #[test]
-fn committed_edited_and_new_files_select_the_suites_of_all_their_rows() {
+fn committed_edited_and_new_files_select_the_suites_of_all_matching_rows() {
     let checkout = Checkout::with_history();
     checkout.write("pages/guide.md", "edited");
     assert_eq!(checkout.planned(&["--changed"]), ["links", "samples"]);
@@ -361,7 +361,7 @@ fn committed_edited_and_new_files_select_the_suites_of_all_their_rows() {
 }
 
 #[test]
-fn commits_on_the_main_branch_of_a_clone_are_changes() {
+fn commits_on_a_clones_main_branch_count_as_changes() {
     let checkout = Checkout::with_history();
     checkout.git("switch -q main");
     checkout.git("update-ref refs/remotes/origin/main main");
@@ -378,7 +378,7 @@ fn a_moved_file_selects_the_suites_of_both_paths() {
 }
 
 #[test]
-fn a_path_that_no_row_claims_selects_the_tier_ci() {
+fn a_path_that_matches_no_row_selects_the_ci_tier() {
     let checkout = Checkout::with_history();
     checkout.write("pages/guide.md.orig", "");
     assert_eq!(checkout.planned(&["--changed"]), ["links", "everything"]);
@@ -386,7 +386,7 @@ fn a_path_that_no_row_claims_selects_the_tier_ci() {
 }
 
 #[test]
-fn later_commits_of_the_base_are_no_changes_and_an_empty_selection_fails() {
+fn later_commits_on_the_base_are_not_changes_and_an_empty_selection_fails() {
     let checkout = Checkout::with_history();
     checkout.git("switch -q main");
     checkout.write("go/lock.go", "edited");
@@ -408,7 +408,7 @@ fn a_row_of_paths_must_select_a_suite() {
 }
 
 #[test]
-fn the_jobs_of_the_real_table_have_each_suite_of_the_tier_full() {
+fn the_real_tables_jobs_cover_every_suite_in_the_full_tier() {
     let checkout = Checkout::new(&[]);
     checkout.write("tests/suites.toml", REAL_TABLE);
     let jobs = Command::new(Path::new(REAL_CHECKOUT).join(".ci/full")).arg("--list").output().unwrap();
@@ -528,7 +528,7 @@ impl Checkout {
         Run::finish(self.start(arguments, &[]))
     }
 
-    fn expect_no_process_of_the_hang(&self) {
+    fn expect_no_hung_processes(&self) {
         let pids = self.read("pids");
         assert_eq!(pids.lines().count(), 3);
         for pid in pids.lines() {
@@ -559,7 +559,7 @@ impl Run {
         assert!(self.output.lines().any(|other| other == line), "the line '{line}' is missing:\n{}", self.output);
     }
 
-    fn log_of_failure(&self) -> String {
+    fn failure_log(&self) -> String {
         let path = self.output.lines().find_map(|line| line.strip_prefix("  log: ")).expect("the summary names a log");
         fs::read_to_string(path).expect("the log exists")
     }

@@ -147,7 +147,7 @@ fn main() -> ExitCode {
         let run = if calm { run_calm_client } else { run_client };
         return match run(settings) {
             Ok(()) => ExitCode::SUCCESS,
-            Err(error) => complain(&error.to_string()),
+            Err(error) => report_error(&error.to_string()),
         };
     }
     let needs_space = match &arguments.role {
@@ -169,12 +169,12 @@ fn main() -> ExitCode {
     };
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
-        Err(error) => return complain(&format!("the runtime cannot start: {error}")),
+        Err(error) => return report_error(&format!("the runtime cannot start: {error}")),
     };
     runtime.block_on(async {
         let (mut interrupt, mut terminate) = match (signal(SignalKind::interrupt()), signal(SignalKind::terminate())) {
             (Ok(interrupt), Ok(terminate)) => (interrupt, terminate),
-            (Err(error), _) | (_, Err(error)) => return complain(&error.to_string()),
+            (Err(error), _) | (_, Err(error)) => return report_error(&error.to_string()),
         };
         let work = async {
             match &arguments.role {
@@ -185,8 +185,8 @@ fn main() -> ExitCode {
         };
         tokio::select! {
             ended = work => program::ended("campaign", ended),
-            _ = interrupt.recv() => complain("interrupted"),
-            _ = terminate.recv() => complain("asked to stop"),
+            _ = interrupt.recv() => report_error("interrupted"),
+            _ = terminate.recv() => report_error("asked to stop"),
         }
     })
 }
@@ -238,7 +238,7 @@ async fn kill_loops(flags: &LoopFlags) -> Result<(), String> {
             Ok(report) => println!("{mode}: {report}"),
             Err(violation) => {
                 println!("VIOLATED: {}", violation.what);
-                println!("repeat it with: {}", repeat_command_of_loops(flags, first.seed, *mode));
+                println!("repeat it with: {}", kill_loops_repeat_command(flags, first.seed, *mode));
                 println!("evidence: {}", violation.evidence.display());
             }
         }
@@ -357,7 +357,7 @@ fn repeat_command(arguments: &Arguments, round: &RoundSettings) -> String {
 }
 
 /// The command that reproduces one mode's kill loops.
-fn repeat_command_of_loops(flags: &LoopFlags, seed: u64, mode: Durability) -> String {
+fn kill_loops_repeat_command(flags: &LoopFlags, seed: u64, mode: Durability) -> String {
     let KillLoops { kills, at_once } = flags.loops;
     let drivers = path_flag("--drivers", flags.common.drivers.as_deref());
     let server = path_flag("--server", flags.common.server.as_deref());
@@ -370,7 +370,7 @@ fn path_flag(flag: &str, path: Option<&Path>) -> String {
     path.map(|path| format!(" {flag} {}", path.display())).unwrap_or_default()
 }
 
-fn complain(line: &str) -> ExitCode {
+fn report_error(line: &str) -> ExitCode {
     eprintln!("campaign: {line}");
     ExitCode::FAILURE
 }

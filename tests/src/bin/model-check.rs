@@ -57,8 +57,8 @@ struct Arguments {
     #[arg(long, default_value_t = 1)]
     grain: u8,
     /// Start state.
-    #[arg(long, value_enum, default_value_t = Begin::Serving)]
-    scene: Begin,
+    #[arg(long, value_enum, default_value_t = InitialState::Serving)]
+    scene: InitialState,
     /// Number of members that an operator removes.
     #[arg(long, default_value_t = 0)]
     removals: u8,
@@ -87,7 +87,7 @@ enum Model {
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
-enum Begin {
+enum InitialState {
     /// View 1 serves.
     Serving,
     /// The last of three is a witness.
@@ -154,11 +154,11 @@ fn paxos_mutant(name: &str) -> PaxosMutant {
 fn views(arguments: &Arguments) -> ViewBounds {
     let mut bounds = ViewBounds {
         scene: match arguments.scene {
-            Begin::Serving => Scene::Serving { members: arguments.members },
-            Begin::Witness => Scene::Witness,
-            Begin::Rejoining => Scene::Rejoining,
-            Begin::Relisted => Scene::Relisted,
-            Begin::Growing => Scene::Growing,
+            InitialState::Serving => Scene::Serving { members: arguments.members },
+            InitialState::Witness => Scene::Witness,
+            InitialState::Rejoining => Scene::Rejoining,
+            InitialState::Relisted => Scene::Relisted,
+            InitialState::Growing => Scene::Growing,
         },
         views: arguments.views.unwrap_or(3),
         rounds: arguments.rounds,

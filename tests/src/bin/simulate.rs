@@ -161,7 +161,7 @@ fn table(starts: u64, max_seeds: u64) -> ExitCode {
 }
 
 /// Result of a search.
-struct Hunt {
+struct SearchResult {
     seeds: u64,
     seconds: f64,
     /// The run that caught it.
@@ -169,17 +169,17 @@ struct Hunt {
 }
 
 #[expect(clippy::disallowed_methods, reason = "the time to detection is measured")]
-fn hunt(bug: &InjectedBug, start: u64, max_seeds: u64, options: &Options) -> Hunt {
+fn hunt(bug: &InjectedBug, start: u64, max_seeds: u64, options: &Options) -> SearchResult {
     let started = Instant::now();
     let seeds = start..start.saturating_add(max_seeds);
     let caught = seeds.map(|seed| run(seed, options)).find(|outcome| bug.is_caught_in(outcome));
     let seeds = caught.as_ref().map_or(max_seeds, |outcome| outcome.seed + 1 - start);
-    Hunt { seeds, seconds: started.elapsed().as_secs_f64(), caught }
+    SearchResult { seeds, seconds: started.elapsed().as_secs_f64(), caught }
 }
 
 /// Runs seeds until the injected bug is caught.
 fn catch(bug: &InjectedBug, start: u64, max_seeds: u64, options: &Options) -> ExitCode {
-    let Hunt { seeds, seconds, caught } = hunt(bug, start, max_seeds, options);
+    let SearchResult { seeds, seconds, caught } = hunt(bug, start, max_seeds, options);
     match caught {
         Some(outcome) => {
             println!(

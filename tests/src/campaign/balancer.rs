@@ -20,13 +20,13 @@ pub(super) async fn start(ports: &[String]) -> std::io::Result<String> {
     tokio::spawn(async move {
         for turn in 0..=usize::MAX {
             let Ok((client, _)) = listener.accept().await else { continue };
-            tokio::spawn(pass(client, Arc::clone(&ports), turn));
+            tokio::spawn(forward_connection(client, Arc::clone(&ports), turn));
         }
     });
     Ok(address)
 }
 
-async fn pass(mut client: TcpStream, ports: Arc<[String]>, turn: usize) -> std::io::Result<()> {
+async fn forward_connection(mut client: TcpStream, ports: Arc<[String]>, turn: usize) -> std::io::Result<()> {
     let mut untried = ports.iter().cycle().skip(turn % ports.len()).take(ports.len());
     let mut dials = FuturesUnordered::new();
     loop {

@@ -17,7 +17,7 @@ use crate::linearizability::locks::{Call, Guard, HeldPermit, History, Recorder};
 
 /// A call that has not been answered, or a guard that has not been dropped yet.
 #[derive(Debug)]
-enum UnderWay {
+enum InFlight {
     Called { session: u64, at: u64, call: Call },
     Held(Held),
 }
@@ -47,7 +47,7 @@ impl Held {
 pub(crate) struct Calls {
     recorder: Recorder,
     /// Keyed by client and call number.
-    under_way: BTreeMap<(u64, u64), UnderWay>,
+    under_way: BTreeMap<(u64, u64), InFlight>,
     /// All permits, keyed by client and call number.
     permits: BTreeMap<(u64, u64), HeldPermit>,
     /// The history of job starts.
@@ -68,20 +68,20 @@ impl Calls {
                 self.count += 1;
                 let mode = if options.exclusive { Mode::Exclusive } else { Mode::Shared };
                 let call = self.recorder.acquire_at(format!("campaign/{lock}"), SessionId(session), mode, at);
-                self.under_way.insert((client, op), UnderWay::Called { session, at, call });
+                self.under_way.insert((client, op), InFlight::Called { session, at, call });
             }
             Said::Granted { op, at, token, until } => {
-                let Some(UnderWay::Called { session, at: called, call }) = self.under_way.remove(&(client, op)) else {
+                let Some(InFlight::Called { session, at: called, call }) = self.under_way.remove(&(client, op)) else {
                     return;
                 };
                 self.grants += 1;
                 self.granted_at.insert(client, at);
                 let guard = call.granted_at(FencingToken(token), at);
                 let held = Held { session, called, returned: at, until, freed: None, guard };
-                self.under_way.insert((client, op), UnderWay::Held(held));
+                self.under_way.insert((client, op), InFlight::Held(held));
             }
             Said::NotGranted { op, at, .. } => {
-                if let Some(UnderWay::Called { call, .. }) = self.under_way.remove(&(client, op)) {
+                if let Some(InFlight::Called { call, .. }) = self.under_way.remove(&(client, op)) {
                     call.withdrawn_at(at);
                 }
             }
@@ -89,18 +89,18 @@ impl Calls {
             Said::Started { ref job, start } => self.starts.add_start(job, start),
             Said::Valid { op, until } | Said::Ask(Ask { op, until, .. }) => {
                 self.permits.entry((client, op)).and_modify(|permit| permit.until = permit.until.max(until));
-                if let Some(UnderWay::Held(held)) = self.under_way.get_mut(&(client, op)) {
+                if let Some(InFlight::Held(held)) = self.under_way.get_mut(&(client, op)) {
                     held.until = held.until.max(until);
                 }
             }
             Said::Freed { op, at } => {
                 self.permits.entry((client, op)).and_modify(|permit| permit.until = permit.until.min(at));
-                if let Some(UnderWay::Held(held)) = self.under_way.get_mut(&(client, op)) {
+                if let Some(InFlight::Held(held)) = self.under_way.get_mut(&(client, op)) {
                     held.freed = Some(at);
                 }
             }
             Said::Dropped { op, at } => {
-                if let Some(UnderWay::Held(held)) = self.under_way.remove(&(client, op)) {
+                if let Some(InFlight::Held(held)) = self.under_way.remove(&(client, op)) {
                     let last_valid = held.last_valid();
                     held.guard.guaranteed(held.until, held.freed);
                     held.guard.lapsed_at(last_valid, at);
@@ -122,12 +122,12 @@ impl Calls {
         let mut asked = BTreeMap::new();
         for (_, under_way) in std::mem::take(&mut self.under_way) {
             match under_way {
-                UnderWay::Called { session, at, call } => {
+                InFlight::Called { session, at, call } => {
                     let first: &mut u64 = asked.entry(session).or_insert(at);
                     *first = at.min(*first);
                     drop(call);
                 }
-                UnderWay::Held(held) => {
+                InFlight::Held(held) => {
                     let last: &mut u64 = guaranteed.entry(held.session).or_default();
                     *last = held.last_valid().max(*last);
                     let last_valid = held.last_valid();
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_before_the_lease_of_a_killed_holder_ends_is_found() {
+    fn a_grant_before_a_killed_holders_lease_expires_is_detected() {
         let violation = judged(&[(1, true, 5, (10, 90), None), (2, true, 6, (89, 200), None)]).expect_err("too early");
         assert!(violation.contains("\"campaign/7\" was granted against a promise"), "{violation}");
         assert_eq!(judged(&[(1, true, 5, (10, 90), None), (2, true, 6, (91, 200), None)]), Ok(()));
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_guard_that_is_valid_again_after_another_holder_is_found() {
+    fn a_guard_that_is_valid_again_after_another_holder_is_detected() {
         let judged = |until| {
             let mut calls = Calls::default();
             let options = AcquireOptions { exclusive: true, timeout_ms: None };
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_permit_counts_until_its_drop_or_the_end_of_its_latest_validity() {
+    fn a_permit_counts_until_it_is_dropped_or_its_latest_validity_expires() {
         let permit = |token, returned, until| HeldPermit {
             session: token,
             limit: 1,
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_that_does_not_grow_is_found() {
+    fn a_token_that_does_not_increase_is_detected() {
         assert!(judged(&[(1, true, 5, (10, 20), Some(15)), (2, true, 5, (30, 40), None)]).is_err());
         assert!(judged(&[(1, true, 5, (10, 20), None), (2, true, 4, (30, 40), None)]).is_err());
         assert!(judged(&[(1, true, 5, (10, 20), None), (2, false, 4, (30, 40), None)]).is_err());

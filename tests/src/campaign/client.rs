@@ -30,19 +30,19 @@ const USERS: [User; 7] =
 const CALM_USERS: [User; 3] = [User::Locks, User::LongLocks, User::Permits];
 const CALM_PAUSE: Duration = Duration::from_secs(1);
 /// Limits and weights of the permit requests.
-const SIZES: [(u32, u32); 5] = [(3, 1), (3, 1), (3, 1), (3, 2), (4, 1)];
+const PERMIT_SIZES: [(u32, u32); 5] = [(3, 1), (3, 1), (3, 1), (3, 2), (4, 1)];
 /// Job periods. The longer one outlasts a failover and a restart of all members.
 const PERIODS_MS: [u64; 2] = [300, 5000];
 /// Consecutive acquisitions of the hot lock. A lock becomes hot after about 100.
-const HOT_USES: u64 = 400;
+const HOT_ACQUISITIONS: u64 = 400;
 /// Number of locks that can become hot. A client does not cache a lock that is constantly contended.
 const HOT_LOCKS: u64 = 8;
 /// Number of locks that are held until a renewal. There are few enough that they are often contended.
 const LONG_LOCKS: u64 = 6;
 /// A renewal extends a guard's validity by more than this, in ns. It is half the shortest renewal interval.
-const RENEWED_NS: u64 = 100_000_000;
+const RENEWAL_THRESHOLD_NS: u64 = 100_000_000;
 /// Number of acquisitions between checks of whether the client has been asked to finish.
-const HOT_STEP: u64 = 20;
+const HOT_CHECK_INTERVAL: u64 = 20;
 /// Timeout for finding a primary.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which a held guard's validity is reported.
@@ -128,14 +128,14 @@ fn run(mut settings: ClientSettings, is_calm: bool) -> std::io::Result<()> {
         });
         let mut dice = Dice::new(client.settings.seed);
         match &client.settings.driver {
-            None => client.live(tls()?, &mut dice).await,
+            None => client.run_sessions(tls()?, &mut dice).await,
             Some(program) => {
                 let driver = Driver::start(program, &client.settings)?;
                 client.use_session(&*driver, &mut dice).await;
                 driver.finish()?;
             }
         }
-        say(&Said::Ended);
+        send_report(&Said::Ended);
         Ok(())
     })
 }
@@ -164,7 +164,7 @@ impl Client {
     }
 
     /// Opens one session after another with the Rust client.
-    async fn live(&self, tls: Option<Tls>, dice: &mut Dice) {
+    async fn run_sessions(&self, tls: Option<Tls>, dice: &mut Dice) {
         let cache_mode = if self.has_hot_lock() { CacheMode::Hot } else { CacheMode::Explicit };
         while !self.finishing.get() {
             let builder = LockClient::builder(&self.settings.endpoints).name(&self.settings.name);
@@ -180,13 +180,13 @@ impl Client {
 
     /// Runs all users until the session is lost or the client is asked to finish.
     async fn use_session(&self, library: &impl Library, dice: &mut Dice) {
-        say(&Said::Opened { session: library.session() });
+        send_report(&Said::Opened { session: library.session() });
         let users: &[User] = if self.is_calm { &CALM_USERS } else { &USERS };
         let users = users.iter().copied().chain(self.has_hot_lock().then_some(User::HotLock));
-        join_all(users.map(|user| self.user(user, library, Dice::new(dice.number())))).await;
+        join_all(users.map(|user| self.run_user(user, library, Dice::new(dice.number())))).await;
     }
 
-    async fn user(&self, user: User, library: &impl Library, mut dice: Dice) {
+    async fn run_user(&self, user: User, library: &impl Library, mut dice: Dice) {
         while !self.finishing.get() {
             let op = self.ops.replace(self.ops.get() + 1);
             let (used, pause_ms) = match user {
@@ -206,7 +206,7 @@ impl Client {
             match used {
                 Ok(()) | Err(Refused::ForNow(_)) => sleep(Duration::from_millis(dice.spread(pause_ms))).await,
                 Err(Refused::SessionEnded) => return,
-                Err(Refused::Wrongly(why)) => return say(&Said::Trouble(why)),
+                Err(Refused::Wrongly(why)) => return send_report(&Said::Trouble(why)),
             }
             if self.is_calm {
                 sleep(CALM_PAUSE).await;
@@ -225,8 +225,8 @@ impl Client {
             }
         };
         let name = format!("campaign/{lock}");
-        for _ in (0..HOT_USES / HOT_STEP).take_while(|_| !self.finishing.get()) {
-            say(&Said::Heated { cached: library.heat(op, &name, HOT_STEP, &add_one).await? });
+        for _ in (0..HOT_ACQUISITIONS / HOT_CHECK_INTERVAL).take_while(|_| !self.finishing.get()) {
+            send_report(&Said::Heated { cached: library.heat(op, &name, HOT_CHECK_INTERVAL, &add_one).await? });
         }
         self.use_lock(library, op, lock, dice).await
     }
@@ -236,15 +236,15 @@ impl Client {
         let options = AcquireOptions { exclusive: dice.chance(MILLION / 4 * 3), timeout_ms };
         let name = format!("campaign/{lock}");
         let mode = if options.exclusive { Mode::Exclusive } else { Mode::Shared };
-        say(&Said::Called { op, session: library.session(), at: now(), lock, options });
+        send_report(&Said::Called { op, session: library.session(), at: now(), lock, options });
         let granted = library.acquire(op, &name, mode, self.limits(timeout_ms, dice)).await;
         let at = now();
         let Granted { hold, token, .. } =
-            granted.inspect_err(|why| say(&Said::NotGranted { op, at, why: why.to_string() }))?;
+            granted.inspect_err(|why| send_report(&Said::NotGranted { op, at, why: why.to_string() }))?;
         let held = Held { library, hold, op };
-        say(&Said::Granted { op, at, token, until: held.valid_until().await? });
+        send_report(&Said::Granted { op, at, token, until: held.valid_until().await? });
         if options.exclusive {
-            self.add_one(&held, lock, token, dice).await?;
+            self.increment(&held, lock, token, dice).await?;
         } else {
             self.work(&held, lock, dice).await?;
         }
@@ -263,12 +263,12 @@ impl Client {
     async fn await_renewal(&self, held: &Held<'_, impl Library>) -> Result<(), Refused> {
         let first = held.report().await?;
         let mut until = first;
-        while (1..first + RENEWED_NS).contains(&until) && !self.finishing.get() {
+        while (1..first + RENEWAL_THRESHOLD_NS).contains(&until) && !self.finishing.get() {
             sleep(if self.is_calm { CALM_PAUSE } else { REPORT_EVERY }).await;
             until = held.report().await?;
         }
         if until == 0 {
-            say(&Said::Confirmed { has_resumed: held.library.confirm(&held.hold).await? });
+            send_report(&Said::Confirmed { has_resumed: held.library.confirm(&held.hold).await? });
             held.report().await?;
         }
         Ok(())
@@ -276,7 +276,7 @@ impl Client {
 
     /// Reads, waits and writes, with only the lock to prevent other writes in between. The client does not check its
     /// guard before writing; the stores check the token or the time instead.
-    async fn add_one(
+    async fn increment(
         &self,
         held: &Held<'_, impl Library>,
         lock: u64,
@@ -294,12 +294,12 @@ impl Client {
     async fn ask(&self, ask: Ask) -> Option<Value> {
         let (answer, answered) = oneshot::channel();
         self.asked.borrow_mut().insert(ask.op, answer);
-        say(&Said::Ask(ask));
+        send_report(&Said::Ask(ask));
         answered.await.ok().flatten()
     }
 
     async fn use_permit(&self, library: &impl Library, op: u64, dice: &mut Dice) -> Result<(), Refused> {
-        let (limit, weight) = *dice.pick(&SIZES);
+        let (limit, weight) = *dice.pick(&PERMIT_SIZES);
         let limits = self.limits(draw_timeout_ms(dice), dice);
         let called = now();
         let Granted { hold, token, slot } = library.permit(op, SEMAPHORE, (limit, weight), limits).await?;
@@ -307,7 +307,10 @@ impl Client {
         let held = Held { library, hold, op };
         let session = library.session();
         let until = held.valid_until().await?;
-        say(&Said::Permit { op, permit: HeldPermit { session, limit, weight, token, slot, called, returned, until } });
+        send_report(&Said::Permit {
+            op,
+            permit: HeldPermit { session, limit, weight, token, slot, called, returned, until },
+        });
         // Long enough that the semaphore is often full.
         for _ in 0..4 {
             held.pause(dice).await?;
@@ -327,7 +330,10 @@ async fn run_job(library: &impl Library, op: u64, dice: &mut Dice) -> Result<(),
         Err(Refused::Wrongly(why)) if why.contains("check both clocks") => return Ok(()),
         ran => ran?,
     };
-    say(&Said::Started { job, start: Start { session: library.session(), from_ms, until_ms: from_ms + period_ms } });
+    send_report(&Said::Started {
+        job,
+        start: Start { session: library.session(), from_ms, until_ms: from_ms + period_ms },
+    });
     Ok(())
 }
 
@@ -360,7 +366,7 @@ impl<L: Library> Held<'_, L> {
     /// Reports and returns the time at which the guard's validity ends.
     async fn report(&self) -> Result<u64, Refused> {
         let until = self.valid_until().await?;
-        say(&Said::Valid { op: self.op, until });
+        send_report(&Said::Valid { op: self.op, until });
         Ok(until)
     }
 
@@ -378,9 +384,9 @@ impl<L: Library> Held<'_, L> {
     }
 
     async fn release(self) -> Result<(), Refused> {
-        say(&Said::Freed { op: self.op, at: now() });
+        send_report(&Said::Freed { op: self.op, at: now() });
         self.library.release(self.hold).await?;
-        say(&Said::Dropped { op: self.op, at: now() });
+        send_report(&Said::Dropped { op: self.op, at: now() });
         Ok(())
     }
 }
@@ -389,7 +395,7 @@ fn now() -> u64 {
     monotonic().as_nanos() as u64
 }
 
-fn say(said: &Said) {
+fn send_report(said: &Said) {
     let line = serde_json::to_string(said).expect("enums of numbers and texts are JSON");
     let mut out = std::io::stdout().lock();
     if writeln!(out, "{line}").and_then(|()| out.flush()).is_err() {

@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_command_that_runs_after_the_start_of_the_next_one_is_found() {
+    fn a_command_still_running_after_the_next_one_starts_is_detected() {
         assert_eq!(overlap("9\n9\n10\n10\n"), None);
         assert_eq!(overlap("9\n10\n9\n10\n"), Some((10, 9)));
     }

@@ -9,7 +9,7 @@ use super::fault::Fault;
 use super::fleet::DEADLINE;
 use super::ground::{client_node, member_node};
 use super::nemesis::{Scene, Undo};
-use super::network::{HUB, Link, Shape};
+use super::network::{HUB, Link, LinkFaults};
 use crate::lab::{Checked, wrong};
 use crate::simulator::dice::MILLION;
 
@@ -42,34 +42,34 @@ pub(super) struct Delays {
 impl Scene<'_> {
     /// Injects lasting faults, and may also kill or stop the primary. A new client must be granted a lock while the
     /// faults are active. Returns false if the members were not in sync beforehand.
-    pub(super) async fn endure(&mut self, lasting: &[Fault], among: &[Fault]) -> Checked<bool> {
+    pub(super) async fn run_lasting_faults(&mut self, lasting: &[Fault], among: &[Fault]) -> Checked<bool> {
         let (true, Some(primary)) = (self.await_sync().await, self.primary().await) else { return Ok(false) };
         let members = self.cluster.listed().len();
         let mode = self.cluster.durability();
         let mut blows: Vec<Fault> = [Fault::KillPrimary, Fault::StopPrimary].into();
         blows.retain(|blow| members >= 3 && among.contains(blow));
         let blow = (!blows.is_empty() && self.dice.chance(MILLION / 3 * 2)).then(|| *self.dice.pick(&blows));
-        if blow.is_some_and(|blow| blow.forgets(mode)) && !self.may_forget().await {
+        if blow.is_some_and(|blow| blow.destroys_log(mode)) && !self.may_lose_store().await {
             return Ok(false);
         }
         let mut undone = Vec::new();
         for fault in lasting {
-            undone.extend(self.strike(*fault).await?);
+            undone.extend(self.inject_if_tolerated(*fault).await?);
         }
         // No time has passed, so all members are still in sync and the cluster tolerates this.
         if let Some(blow) = blow {
             undone.extend(self.inject(blow, primary).await?);
         }
-        self.is_served().await?;
+        self.check_available().await?;
         let hold = self.dice.spread((500, 4000));
         sleep(Duration::from_millis(hold)).await;
         self.undo(undone).await?;
-        self.is_served().await?;
+        self.check_available().await?;
         Ok(true)
     }
 
     /// Checks that a new client is granted a free lock within a time that depends on the delays.
-    async fn is_served(&mut self) -> Checked<()> {
+    async fn check_available(&mut self) -> Checked<()> {
         let Delays { flush, round_trip } = self.delays;
         let limit = DEADLINE + FLUSHES_MAX * flush + ROUND_TRIPS_MAX * round_trip;
         let began = Instant::now();
@@ -91,7 +91,7 @@ impl Scene<'_> {
     }
 
     /// Injects a fault for which [`Fault::is_lasting`] is true.
-    pub(super) fn afflict(&mut self, fault: Fault, member: u64, slot: usize) -> Checked<Vec<Undo>> {
+    pub(super) fn inject_lasting(&mut self, fault: Fault, member: u64, slot: usize) -> Checked<Vec<Undo>> {
         let mut members = vec![member];
         if self.dice.chance(MILLION / 3 * 2) {
             members = self.cluster.live();
@@ -134,7 +134,8 @@ impl Scene<'_> {
         let all = self.cluster.places().keys().copied().map(member_node);
         let all: Vec<u8> = all.chain((0..self.clients.len()).map(client_node)).chain([HUB]).collect();
         let ends = members.iter().flat_map(|id| all.iter().map(|other| (member_node(*id), *other)));
-        network.shape(&ends.flat_map(|(one, other)| [((one, other), link), ((other, one), link)]).collect::<Shape>());
+        network
+            .shape(&ends.flat_map(|(one, other)| [((one, other), link), ((other, one), link)]).collect::<LinkFaults>());
         self.note(&format!("round trips of members {members:?} take {:?}", self.delays.round_trip));
     }
 

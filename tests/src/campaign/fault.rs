@@ -3,7 +3,7 @@
 use clap::ValueEnum;
 use rsm::Durability;
 
-use super::network::{Link, Shape};
+use super::network::{Link, LinkFaults};
 use crate::simulator::dice::{Dice, MILLION};
 
 /// A kind of fault.
@@ -90,7 +90,7 @@ pub enum Fault {
 
 impl Fault {
     /// Whether this is a network fault.
-    pub(crate) fn is_of_network(self) -> bool {
+    pub(crate) fn is_network_fault(self) -> bool {
         use Fault::*;
         matches!(
             self,
@@ -132,7 +132,7 @@ impl Fault {
     }
 
     /// Whether the two faults can be active together.
-    pub(crate) fn goes_with(self, other: Fault) -> bool {
+    pub(crate) fn is_compatible_with(self, other: Fault) -> bool {
         let excludes = |one: Fault, other: Fault| match one {
             _ if one.is_restore() => true,
             // A second fault could cause view changes and expired leases, which these pauses must not.
@@ -140,11 +140,11 @@ impl Fault {
             // A slow handover can time out, in which case the member stops while it is still the primary.
             Fault::RollingRestart => matches!(other, Fault::SlowDisk | Fault::FarLinks) || other.is_outage(),
             // Changing the member list needs a majority, and so does rejoining after losing a log.
-            _ if one.is_outage() => other.is_outage() || other.is_of_stores() || other == Fault::KillHost,
+            _ if one.is_outage() => other.is_outage() || other.affects_stores() || other == Fault::KillHost,
             // A removed member must be able to log, because its last log line shows that its exit was legitimate.
-            Fault::BlockedOutput if other.is_of_list() => true,
-            _ if one.is_of_network() => other.is_of_network(),
-            _ if one.is_of_stores() => other.is_of_stores(),
+            Fault::BlockedOutput if other.changes_member_list() => true,
+            _ if one.is_network_fault() => other.is_network_fault(),
+            _ if one.affects_stores() => other.affects_stores(),
             _ => one.is_lasting() && one == other,
         };
         !excludes(self, other) && !excludes(other, self)
@@ -152,18 +152,18 @@ impl Fault {
 
     /// Whether the fault concerns the member list or a member's store. Only one such fault is
     /// active at a time.
-    pub(crate) fn is_of_stores(self) -> bool {
+    pub(crate) fn affects_stores(self) -> bool {
         use Fault::*;
         matches!(self, LostStore | AddMember | RemoveMember | ReplaceMember)
     }
 
     /// Whether the fault changes the member list.
-    pub(crate) fn is_of_list(self) -> bool {
-        self.is_of_stores() && self != Fault::LostStore
+    pub(crate) fn changes_member_list(self) -> bool {
+        self.affects_stores() && self != Fault::LostStore
     }
 
     /// Whether the fault destroys a member's log in this mode.
-    pub(crate) fn forgets(self, mode: Durability) -> bool {
+    pub(crate) fn destroys_log(self, mode: Durability) -> bool {
         use Fault::*;
         match mode {
             Durability::Nvm | Durability::FullSs => matches!(self, LostStore | ReplaceMember),
@@ -211,13 +211,13 @@ impl Nodes<'_> {
             .filter(|(a, b)| a != b)
     }
 
-    pub(super) fn with(&self, link: Link, is_hit: impl Fn(u8, u8) -> bool) -> Shape {
+    pub(super) fn with(&self, link: Link, is_hit: impl Fn(u8, u8) -> bool) -> LinkFaults {
         self.links().filter(|(from, to)| is_hit(*from, *to)).map(|ends| (ends, link)).collect()
     }
 }
 
 /// Links that a network fault affects. `victim` is the affected node, if there is one.
-pub(crate) fn shape(fault: Fault, nodes: Nodes<'_>, victim: u8, dice: &mut Dice) -> Shape {
+pub(crate) fn shape(fault: Fault, nodes: Nodes<'_>, victim: u8, dice: &mut Dice) -> LinkFaults {
     let cut = Link { cut: true, ..Link::default() };
     match fault {
         Fault::Split => {
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_one_way_partition_leaves_the_other_way() {
+    fn a_one_way_partition_leaves_the_other_direction_open() {
         for seed in 0..20 {
             let cuts = cuts(Fault::OneWay, seed);
             assert!(cuts.contains(&(1, 2)) != cuts.contains(&(2, 1)) && !cuts.contains(&(1, 3)), "{seed}: {cuts:?}");

@@ -42,9 +42,9 @@ pub(crate) struct Book {
 
 /// Shared access to the reports. Cheap to clone.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Books(Arc<Mutex<Book>>);
+pub(crate) struct SharedReports(Arc<Mutex<Book>>);
 
-impl Books {
+impl SharedReports {
     pub(crate) fn open(&self) -> MutexGuard<'_, Book> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -99,7 +99,7 @@ impl Books {
 
 /// Settings shared by all clients.
 #[derive(Clone, Debug)]
-pub(crate) struct Crew {
+pub(crate) struct ClientConfig {
     pub(crate) program: PathBuf,
     pub(crate) endpoints: Vec<String>,
     /// If not empty, clients connect only to these ports, through a single address.
@@ -109,7 +109,7 @@ pub(crate) struct Crew {
     /// See [`super::run_calm_client`].
     pub(crate) is_calm: bool,
     pub(crate) languages: Languages,
-    pub(crate) books: Books,
+    pub(crate) books: SharedReports,
 }
 
 /// A client process. It has its own process group, which includes its driver.
@@ -121,7 +121,7 @@ pub(crate) struct Client {
     listener: JoinHandle<bool>,
 }
 
-impl Crew {
+impl ClientConfig {
     /// Starts a client in the given slot. `through` is the command that enters the client's namespace, or empty.
     pub(crate) fn start(&self, number: u64, slot: usize, seed: u64, through: &[String]) -> Checked<Client> {
         let mut words = through.iter().map(Into::into).chain([self.program.clone().into_os_string()]);
@@ -162,7 +162,7 @@ async fn forward(mut messages: mpsc::UnboundedReceiver<ToClient>, mut stdin: Chi
 async fn listen(
     number: u64,
     language: &'static str,
-    books: Books,
+    books: SharedReports,
     stdout: ChildStdout,
     sender: mpsc::UnboundedSender<ToClient>,
 ) -> bool {
@@ -223,7 +223,7 @@ impl Client {
 }
 
 /// Waits until each of these clients is granted a lock.
-pub(crate) async fn all_are_granted(books: &Books, clients: &[u64]) -> Checked<()> {
+pub(crate) async fn wait_until_all_granted(books: &SharedReports, clients: &[u64]) -> Checked<()> {
     let since = monotonic().as_nanos() as u64;
     let deadline = Instant::now() + DEADLINE;
     loop {

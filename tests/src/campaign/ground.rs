@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use super::network::{HUB, Network, address, namespace};
-use super::space::{Space, entrance, mount_disk, older, suspended, unmount_disk};
+use super::space::{Space, entrance, mount_disk, suspend_offset_prefix, unmount_disk, uptime_offset_prefix};
 use crate::lab::{Checked, Cluster, Place};
 use crate::simulator::dice::{Dice, MILLION};
 
@@ -16,7 +16,7 @@ pub(crate) const SPARES: u8 = 2;
 pub(crate) const CLIENTS: u8 = 5;
 const FIRST_CLIENT: u8 = 101;
 /// Maximum difference between a simulated host's uptime and this machine's, in seconds.
-const OLDER_MAX_S: u64 = 10_000_000;
+const UPTIME_OFFSET_MAX_S: u64 = 10_000_000;
 /// Enough for the 4 MiB log and two snapshots, with little to spare.
 const DISK_MIB: u64 = 24;
 
@@ -95,12 +95,12 @@ impl Ground {
     }
 
     /// The prefix of a member's command line, which gives it new clocks.
-    pub(crate) fn member_entrance(&self, id: u64, dice: &mut Dice) -> Vec<String> {
+    pub(crate) fn member_command_prefix(&self, id: u64, dice: &mut Dice) -> Vec<String> {
         let Ground::Namespaces { space, .. } = self else { return Vec::new() };
         let mut through = entrance(&namespace(member_node(id)));
-        let seconds = dice.below(OLDER_MAX_S);
+        let seconds = dice.below(UPTIME_OFFSET_MAX_S);
         if dice.chance(MILLION / 4 * 3) && space.clocks {
-            through.extend(older(seconds));
+            through.extend(uptime_offset_prefix(seconds));
         }
         through
     }
@@ -110,9 +110,9 @@ impl Ground {
     pub(crate) fn client_entrance(&self, slot: usize, dice: &mut Dice) -> Vec<String> {
         let Ground::Namespaces { space, .. } = self else { return Vec::new() };
         let mut through = entrance(&namespace(client_node(slot)));
-        let seconds = dice.below(OLDER_MAX_S);
+        let seconds = dice.below(UPTIME_OFFSET_MAX_S);
         if space.clocks {
-            through.extend(suspended(seconds));
+            through.extend(suspend_offset_prefix(seconds));
         }
         through
     }

@@ -48,13 +48,13 @@ impl Scene<'_> {
             } else {
                 (Fault::KillAll, all.clone())
             };
-            self.progress().await?;
+            self.wait_for_progress().await?;
             ledger.take().await?;
             *self.faults.entry(fault).or_default() += 1;
             self.note(&format!("{mode}, kill {}: {victims:?}", number + 1));
             returns.extend(self.restart(&victims).await?);
             self.cluster.agree_on_any_view().await?;
-            ledger.is_intact().await?;
+            ledger.check_intact().await?;
         }
         ledger.end().await?;
         Ok(returns)
@@ -66,7 +66,7 @@ impl Scene<'_> {
         self.kill(victims).await?;
         if victims.len() == 1 && self.dice.chance(MILLION / 2) {
             // The others continue without it.
-            self.progress().await?;
+            self.wait_for_progress().await?;
         }
         let log_bytes = victims.iter().map(|id| self.cluster.log_bytes(*id)).collect::<Checked<Vec<u64>>>()?;
         let began = Instant::now();
@@ -85,7 +85,7 @@ impl Scene<'_> {
                 sleep(POLL).await;
             };
             let executed_before = before.get(id).map_or(0, |status| status.applied_op);
-            back.is_sane(outlives_process(mode), began.elapsed(), executed_before)?;
+            back.check_plausible(outlives_process(mode), began.elapsed(), executed_before)?;
             self.note(&format!("{mode} member {id}: {back:?}"));
             returns.push(back);
         }
@@ -93,7 +93,7 @@ impl Scene<'_> {
     }
 
     /// Waits for [`GRANTS`] further grants.
-    async fn progress(&self) -> Checked<()> {
+    async fn wait_for_progress(&self) -> Checked<()> {
         let grants = || self.crew.books.open().calls.grants;
         let enough = grants() + GRANTS;
         let began = Instant::now();

@@ -14,7 +14,7 @@ const LEASE: Duration = Duration::from_secs(120);
 /// Time within which a healthy service must answer everything.
 const DEADLINE: Duration = Duration::from_secs(60);
 /// Number of locks held at a time. Each of them survives this many kills.
-const KEPT_MAX: usize = 16;
+const HELD_LOCKS_MAX: usize = 16;
 
 /// Locks that one session holds, and a session that looks them up.
 #[derive(Debug)]
@@ -40,14 +40,14 @@ impl Ledger {
         self.taken += 1;
         let name = format!("ledger/{}", self.taken);
         self.kept.push_back(self.keeper.acquire_timeout(name, Mode::Exclusive, DEADLINE).await?);
-        if self.kept.len() > KEPT_MAX {
+        if self.kept.len() > HELD_LOCKS_MAX {
             self.kept.pop_front();
         }
         Ok(())
     }
 
     /// Checks that the service still knows about every held lock.
-    pub(super) async fn is_intact(&self) -> Checked<()> {
+    pub(super) async fn check_intact(&self) -> Checked<()> {
         let session = self.keeper.session();
         for guard in &self.kept {
             let entry = self.reader.inspect(guard.name().as_str()).await?;

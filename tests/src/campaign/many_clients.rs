@@ -11,7 +11,7 @@ use lock_client::{AcquireError, Builder, LockClient, LockGuard, Mode};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::fleet::{Books, DEADLINE};
+use super::fleet::{DEADLINE, SharedReports};
 use crate::lab::{Checked, Cluster, Failure};
 
 /// More than the 12 connections that a member's main thread handles.
@@ -29,7 +29,7 @@ pub(super) struct ManyClients {
 
 struct Shared {
     has_quota: bool,
-    books: Books,
+    books: SharedReports,
     state: Mutex<State>,
 }
 
@@ -45,12 +45,12 @@ struct State {
 impl ManyClients {
     /// Returns once every client has been granted its lock or rejected. No client releases its lock before then, so the
     /// quota is reached.
-    pub(super) async fn gather(cluster: &Cluster, books: Books) -> Checked<ManyClients> {
+    pub(super) async fn gather(cluster: &Cluster, books: SharedReports) -> Checked<ManyClients> {
         let builder = cluster.client_with_quota()?.name("crowd").no_cache();
         let shared = Arc::new(Shared { has_quota: cluster.tls().is_some(), books, state: Mutex::default() });
-        let tasks = (0..CLIENTS).map(|number| Arc::clone(&shared).live(builder.clone(), number)).collect();
+        let tasks = (0..CLIENTS).map(|number| Arc::clone(&shared).run_sessions(builder.clone(), number)).collect();
         let deadline = Instant::now() + DEADLINE;
-        while !shared.is_gathered() {
+        while !shared.all_are_answered() {
             if Instant::now() > deadline {
                 return Err(Failure::Wrong(format!("the crowd is not served within {DEADLINE:?}")));
             }
@@ -73,12 +73,12 @@ impl Shared {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn is_gathered(&self) -> bool {
+    fn all_are_answered(&self) -> bool {
         self.state().answered.len() == CLIENTS
     }
 
     /// Opens one session after another.
-    async fn live(self: Arc<Self>, builder: Builder, number: usize) {
+    async fn run_sessions(self: Arc<Self>, builder: Builder, number: usize) {
         while !self.state().is_ending {
             let Ok(client) = builder.clone().connect().await else {
                 sleep(PAUSE).await;
@@ -100,7 +100,7 @@ impl Shared {
                 answer => self.note(number, answer)?,
             }
             sleep(PAUSE).await;
-            while !self.is_gathered() {
+            while !self.all_are_answered() {
                 sleep(PAUSE).await;
             }
             self.state().guards.remove(&number);

@@ -2,7 +2,7 @@
 //!
 //! A step never exceeds what the service tolerates. It only destroys a member's store while all members are in sync,
 //! because a three-member cluster cannot survive losing two stores. At most one fault at a time affects the member list
-//! or a store. Which faults destroy a store depends on the durability mode (see [`Fault::forgets`]).
+//! or a store. Which faults destroy a store depends on the durability mode (see [`Fault::destroys_log`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -17,17 +17,17 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::endurance::Delays;
 use super::fault::{Fault, Nodes, shape};
-use super::fleet::{Client, Crew};
+use super::fleet::{Client, ClientConfig};
 use super::ground::{Disks, Ground, client_node, member_node};
-use super::network::Shape;
-use super::operator::{Errand, farewell};
+use super::network::LinkFaults;
+use super::operator::{PendingChange, removal_view_in_log};
 use crate::lab::{Blow, Checked, Cluster, Failure, Hosts, monotonic};
 use crate::simulator::dice::{Dice, MILLION};
 
 /// Minimum and maximum time between state changes of a flapping link, in ms.
 const FLAP_MS: (u64, u64) = (50, 500);
 /// Maximum wait for each condition in a rolling restart.
-const BACK_MAX: Duration = Duration::from_secs(3);
+const RESTART_WAIT_MAX: Duration = Duration::from_secs(3);
 pub(super) const POLL: Duration = Duration::from_millis(50);
 /// Smallest cluster in which a member may lose its store.
 const MEMBERS_MIN: usize = 3;
@@ -59,7 +59,7 @@ pub(crate) struct Scene<'a> {
     pub(super) endured: u64,
     /// Planned duration of the faults.
     pub(super) time: Duration,
-    pub(crate) crew: Crew,
+    pub(crate) crew: ClientConfig,
     pub(crate) clients: Vec<Client>,
     pub(crate) dice: Dice,
     pub(crate) faults: BTreeMap<Fault, u64>,
@@ -73,9 +73,9 @@ pub(crate) struct Scene<'a> {
     pub(crate) starved: BTreeSet<u64>,
     /// Members whose disk is full and that would lose their log if they exited.
     full: BTreeSet<u64>,
-    flapping: Option<Shape>,
+    flapping: Option<LinkFaults>,
     /// The member list change in progress.
-    pub(super) errand: Option<Errand>,
+    pub(super) errand: Option<PendingChange>,
     /// Members whose addition, removal or replacement was requested.
     pub(super) asked_about: BTreeSet<u64>,
     /// Members whose store has been in sync at some point. If such a member is removed, it finds out and exits.
@@ -94,7 +94,7 @@ impl<'a> Scene<'a> {
         disks: Disks,
         cluster: Cluster,
         hosts: Hosts,
-        crew: Crew,
+        crew: ClientConfig,
         dice: Dice,
     ) -> Scene<'a> {
         Scene {
@@ -139,7 +139,7 @@ impl<'a> Scene<'a> {
     pub(super) fn client_entrance(&mut self, slot: usize) -> Checked<Vec<String>> {
         let mut through = self.ground.client_entrance(slot, &mut self.dice);
         through.extend(self.hosts.entrance(client_node(slot))?);
-        through.extend(self.cluster.tls_entrance());
+        through.extend(self.cluster.tls_command_prefix());
         Ok(through)
     }
 
@@ -156,27 +156,27 @@ impl<'a> Scene<'a> {
             return self.restore(first).await;
         }
         if first.is_short_pauses() {
-            return self.endure_short_pauses(first).await;
+            return self.run_short_pauses(first).await;
         }
-        let others: Vec<Fault> = among.iter().copied().filter(|other| first.goes_with(*other)).collect();
+        let others: Vec<Fault> = among.iter().copied().filter(|other| first.is_compatible_with(*other)).collect();
         if first.is_lasting() && self.dice.chance(MILLION / 3 * 2) {
             let second = (!others.is_empty()).then(|| *self.dice.pick(&others)).filter(|other| other.is_lasting());
             let lasting: Vec<Fault> = second.into_iter().chain([first]).collect();
-            if self.endure(&lasting, &among).await? {
+            if self.run_lasting_faults(&lasting, &among).await? {
                 return Ok(());
             }
         }
-        let mut undone = self.strike(first).await?;
+        let mut undone = self.inject_if_tolerated(first).await?;
         // Member list changes are combined with another fault more often.
-        let share = if first.is_of_list() { MILLION / 3 * 2 } else { MILLION / 3 };
+        let share = if first.changes_member_list() { MILLION / 3 * 2 } else { MILLION / 3 };
         if self.dice.chance(share) && !others.is_empty() {
             let second = *self.dice.pick(&others);
-            undone.extend(self.strike(second).await?);
+            undone.extend(self.inject_if_tolerated(second).await?);
         }
         let hold = self.hold_ms(first);
         self.hold(Duration::from_millis(hold)).await;
         self.undo(undone).await?;
-        self.conclude().await?;
+        self.wait_for_change().await?;
         sleep(Duration::from_millis(self.dice.spread((1, 3000)))).await;
         Ok(())
     }
@@ -188,7 +188,7 @@ impl<'a> Scene<'a> {
                 self.dice.between((lease_ms, lease_ms * 2))
             }
             Fault::StopAll | Fault::NoMajority | Fault::OneWayClient => self.outage_ms(),
-            fault if fault.is_of_network() || fault.is_lasting() => self.dice.spread((500, 8000)),
+            fault if fault.is_network_fault() || fault.is_lasting() => self.dice.spread((500, 8000)),
             _ => self.dice.spread((1, 4000)),
         }
     }
@@ -205,10 +205,10 @@ impl<'a> Scene<'a> {
     }
 
     /// Injects a fault if the cluster tolerates it at this moment.
-    pub(super) async fn strike(&mut self, fault: Fault) -> Checked<Vec<Undo>> {
+    pub(super) async fn inject_if_tolerated(&mut self, fault: Fault) -> Checked<Vec<Undo>> {
         let running: Vec<u64> = self.cluster.live().into_iter().filter(|id| !self.stopped.contains(id)).collect();
-        let forgets = fault.forgets(self.cluster.durability());
-        if running.is_empty() || (forgets && !self.may_forget().await) {
+        let forgets = fault.destroys_log(self.cluster.durability());
+        if running.is_empty() || (forgets && !self.may_lose_store().await) {
             return Ok(Vec::new());
         }
         let any = *self.dice.pick(&running);
@@ -251,30 +251,30 @@ impl<'a> Scene<'a> {
                 std::mem::replace(&mut self.clients[slot], heir).kill().await?;
                 Vec::new()
             }
-            Fault::FullDisk if !self.disks.are_small() || self.filler(member).exists() => return Ok(Vec::new()),
+            Fault::FullDisk if !self.disks.are_small() || self.filler_file(member).exists() => return Ok(Vec::new()),
             Fault::FullDisk => {
                 self.starved.insert(member);
-                if fault.forgets(self.cluster.durability()) {
+                if fault.destroys_log(self.cluster.durability()) {
                     self.full.insert(member);
                 }
-                fill(&self.filler(member))?;
+                fill(&self.filler_file(member))?;
                 vec![Undo::EmptyDisk(member)]
             }
-            Fault::RollingRestart => self.roll().await?,
+            Fault::RollingRestart => self.rolling_restart().await?,
             Fault::LostStore => {
                 self.kill(&[member]).await?;
-                self.empty(member)?;
+                self.wipe_store(member)?;
                 vec![Undo::Launch(member)]
             }
-            outage if outage.is_outage() => self.black_out(outage).await?,
-            list if list.is_of_list() => {
+            outage if outage.is_outage() => self.inject_outage(outage).await?,
+            list if list.changes_member_list() => {
                 if !self.change_list(list).await? {
                     return Ok(Vec::new());
                 }
                 Vec::new()
             }
-            lasting if lasting.is_lasting() => self.afflict(lasting, member, slot)?,
-            network => self.warp(network, member, slot),
+            lasting if lasting.is_lasting() => self.inject_lasting(lasting, member, slot)?,
+            network => self.inject_network_fault(network, member, slot),
         };
         *self.faults.entry(fault).or_default() += 1;
         self.note(&format!("{fault}: {undo:?}"));
@@ -282,11 +282,11 @@ impl<'a> Scene<'a> {
     }
 
     /// The file used to fill this member's disk.
-    fn filler(&self, id: u64) -> PathBuf {
+    fn filler_file(&self, id: u64) -> PathBuf {
         self.cluster.disk(id).join("filler")
     }
 
-    fn warp(&mut self, fault: Fault, member: u64, slot: usize) -> Vec<Undo> {
+    fn inject_network_fault(&mut self, fault: Fault, member: u64, slot: usize) -> Vec<Undo> {
         let Some(network) = self.ground.network() else { return Vec::new() };
         let running = self.cluster.live().into_iter().filter(|id| !self.cluster.listed().contains(id));
         let members: Vec<u8> = self.cluster.listed().iter().copied().chain(running).map(member_node).collect();
@@ -315,17 +315,17 @@ impl<'a> Scene<'a> {
     }
 
     /// Empties the store of a dead member.
-    pub(super) fn empty(&mut self, id: u64) -> Checked<()> {
+    pub(super) fn wipe_store(&mut self, id: u64) -> Checked<()> {
         self.joined.remove(&id);
         self.cluster.wipe(id)
     }
 
-    async fn roll(&mut self) -> Checked<Vec<Undo>> {
+    async fn rolling_restart(&mut self) -> Checked<Vec<Undo>> {
         for id in self.cluster.live() {
-            // A member cannot hand over until it is active, so skip any member that is not active within `BACK_MAX`,
+            // A member cannot hand over until it is active, so skip any member that is not active within `RESTART_WAIT_MAX`,
             // for example because it is isolated.
             let is_member = self.cluster.listed().contains(&id) && !self.stopped.contains(&id);
-            if !is_member || !self.is_back(id).await || !self.may_rest().await {
+            if !is_member || !self.is_back(id).await || !self.wait_until_safe_to_stop().await {
                 continue;
             }
             self.cluster.send(id, Blow::Term)?;
@@ -341,16 +341,16 @@ impl<'a> Scene<'a> {
     }
 
     /// Waits until it is safe to stop one more member cleanly. If logs are not durable, the other members must have a
-    /// copy of its data. Returns false if this takes longer than `BACK_MAX`.
-    async fn may_rest(&self) -> bool {
+    /// copy of its data. Returns false if this takes longer than `RESTART_WAIT_MAX`.
+    async fn wait_until_safe_to_stop(&self) -> bool {
         let mode = self.cluster.durability();
         if !mode.is_volatile() {
             return true;
         }
-        let until = Instant::now() + BACK_MAX;
+        let until = Instant::now() + RESTART_WAIT_MAX;
         while Instant::now() < until {
             let is_kept = mode == Durability::Ring && self.all_in_sync().await;
-            if is_kept || self.may_forget().await {
+            if is_kept || self.may_lose_store().await {
                 return true;
             }
             sleep(POLL).await;
@@ -359,13 +359,13 @@ impl<'a> Scene<'a> {
     }
 
     /// Whether it is safe for one member to lose its store: all the others have theirs and are not about to lose them.
-    pub(super) async fn may_forget(&self) -> bool {
+    pub(super) async fn may_lose_store(&self) -> bool {
         self.cluster.listed().len() >= MEMBERS_MIN && self.full.is_empty() && self.all_in_sync().await
     }
 
-    /// Waits until all members are in sync. Returns false if this takes longer than `BACK_MAX`.
+    /// Waits until all members are in sync. Returns false if this takes longer than `RESTART_WAIT_MAX`.
     pub(super) async fn await_sync(&self) -> bool {
-        let until = Instant::now() + BACK_MAX;
+        let until = Instant::now() + RESTART_WAIT_MAX;
         while Instant::now() < until {
             if self.all_in_sync().await {
                 return true;
@@ -376,7 +376,7 @@ impl<'a> Scene<'a> {
     }
 
     async fn is_back(&self, id: u64) -> bool {
-        let until = Instant::now() + BACK_MAX;
+        let until = Instant::now() + RESTART_WAIT_MAX;
         while Instant::now() < until {
             if self.cluster.status(id).await.is_some_and(|status| status.serving) {
                 return true;
@@ -397,7 +397,7 @@ impl<'a> Scene<'a> {
                 Undo::Continue(id) => self.cluster.signal(id, Signal::CONT)?,
                 Undo::ContinueClient(slot) => self.clients[slot].signal(Signal::CONT)?,
                 Undo::EmptyDisk(id) => {
-                    std::fs::remove_file(self.filler(id))?;
+                    std::fs::remove_file(self.filler_file(id))?;
                     self.full.remove(&id);
                 }
                 Undo::SpeedUpDisk(id) => self.hosts.delay_flushes(member_node(id), Duration::ZERO)?,
@@ -430,7 +430,7 @@ impl<'a> Scene<'a> {
     /// Restarts members whose disk was full, and accepts the exit of removed members. Any other exit is a violation.
     fn explain_exit(&mut self, id: u64, status: ExitStatus) -> Checked<()> {
         let log = std::fs::read_to_string(self.cluster.log(id))?;
-        if let Some(view) = farewell(&log)
+        if let Some(view) = removal_view_in_log(&log)
             && self.asked_about.contains(&id)
         {
             self.note(&format!("member {id} ended because view {view} does not list it"));
@@ -446,9 +446,9 @@ impl<'a> Scene<'a> {
 
     pub(super) fn launch(&mut self, id: u64) -> Checked<()> {
         self.starts += 1;
-        let mut through = self.ground.member_entrance(id, &mut self.dice);
+        let mut through = self.ground.member_command_prefix(id, &mut self.dice);
         through.extend(self.hosts.entrance(member_node(id))?);
-        self.cluster.set_through(id, through);
+        self.cluster.set_launcher(id, through);
         self.cluster.launch(id)
     }
 
@@ -485,7 +485,7 @@ impl<'a> Scene<'a> {
     }
 }
 
-static EMPTY: Shape = Shape::new();
+static EMPTY: LinkFaults = LinkFaults::new();
 
 /// Writes until the disk is full.
 fn fill(path: &Path) -> Checked<()> {

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 use tokio_tun::Tun;
 
-use super::space::house;
+use super::space::move_into_namespace;
 use crate::lab::{Checked, Failure};
 use crate::simulator::dice::{Dice, MILLION};
 
@@ -23,7 +23,7 @@ pub(crate) const HUB: u8 = 254;
 /// Maximum number of packets in flight on a link. Further packets are dropped.
 const QUEUE_MAX: u32 = 500;
 /// Delay in ms of a reordered or duplicated packet.
-const HELD_BACK_MS: (u64, u64) = (1, 30);
+const REORDER_DELAY_MS: (u64, u64) = (1, 30);
 const NODES: usize = 256;
 /// Larger than any packet on an interface with an MTU of 1500 bytes.
 const PACKET_BYTES: usize = 2048;
@@ -58,7 +58,7 @@ pub(crate) struct Traffic {
 }
 
 /// Faulty links by sender and receiver.
-pub(crate) type Shape = BTreeMap<(u8, u8), Link>;
+pub(crate) type LinkFaults = BTreeMap<(u8, u8), Link>;
 
 #[derive(Clone, Copy, Debug)]
 struct Wire {
@@ -109,7 +109,7 @@ impl Network {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let Ok(runtime) = runtime else { return };
             runtime.block_on(async move {
-                let ports = plug(&nodes);
+                let ports = create_tuns(&nodes);
                 let failed = ports.is_err();
                 let (ports, result) = ports.map_or_else(|failure| (Vec::new(), Err(failure)), |ports| (ports, Ok(())));
                 drop(ready.send(result));
@@ -123,19 +123,19 @@ impl Network {
     }
 
     /// Applies these faults and restores all other links.
-    pub(crate) fn shape(&self, shape: &Shape) {
+    pub(crate) fn shape(&self, shape: &LinkFaults) {
         let mut wires = self.wires();
         for wire in wires.iter_mut() {
             wire.link = Link::default();
         }
         for ((from, to), link) in shape {
-            wires[at(*from, *to)].link = *link;
+            wires[link_index(*from, *to)].link = *link;
         }
     }
 
     /// Restores all links.
     pub(crate) fn heal(&self) {
-        self.shape(&Shape::new());
+        self.shape(&LinkFaults::new());
     }
 
     /// Packet counters so far.
@@ -177,7 +177,7 @@ impl Network {
             let packet = &packet[..len];
             let Some(to) = destination(packet) else { continue };
             let Some(port) = ports[usize::from(to)].clone() else { continue };
-            let (first, duplicate) = self.due(from, to, len, &mut dice);
+            let (first, duplicate) = self.arrival_times(from, to, len, &mut dice);
             if first.is_none() {
                 self.0.dropped.fetch_add(1, Ordering::Relaxed);
             }
@@ -198,10 +198,10 @@ impl Network {
     }
 
     /// Arrival times of a packet and of its duplicate, or `None` if the packet is lost or not duplicated, respectively.
-    fn due(&self, from: u8, to: u8, len: usize, dice: &mut Dice) -> (Option<Instant>, Option<Instant>) {
+    fn arrival_times(&self, from: u8, to: u8, len: usize, dice: &mut Dice) -> (Option<Instant>, Option<Instant>) {
         let now = Instant::now();
         let mut wires = self.wires();
-        let wire = &mut wires[at(from, to)];
+        let wire = &mut wires[link_index(from, to)];
         let link = wire.link;
         if link.cut || dice.chance(link.loss.min(MILLION)) || wire.under_way >= QUEUE_MAX {
             return (None, None);
@@ -209,7 +209,7 @@ impl Network {
         let sending = (len as u64 * 1_000_000).checked_div(link.rate).map_or(Duration::ZERO, Duration::from_micros);
         wire.free_at = wire.free_at.max(now) + sending;
         let mut due = wire.free_at + Duration::from_millis(dice.between(link.delay_ms));
-        let mut held_back = |share| dice.chance(share).then(|| Duration::from_millis(dice.between(HELD_BACK_MS)));
+        let mut held_back = |share| dice.chance(share).then(|| Duration::from_millis(dice.between(REORDER_DELAY_MS)));
         let reordered = held_back(link.reordered);
         let duplicate = held_back(link.duplicated);
         due += reordered.unwrap_or_default();
@@ -221,7 +221,7 @@ impl Network {
 
     fn pass(&self, from: u8, to: u8, port: &Tun, packet: &[u8]) {
         let mut wires = self.wires();
-        let wire = &mut wires[at(from, to)];
+        let wire = &mut wires[link_index(from, to)];
         wire.under_way -= 1;
         // A packet on a cut link never arrives, and a full interface drops packets, as real ones do.
         let passed = !wire.link.cut && port.try_send(packet).is_ok();
@@ -230,7 +230,7 @@ impl Network {
     }
 }
 
-fn at(from: u8, to: u8) -> usize {
+fn link_index(from: u8, to: u8) -> usize {
     usize::from(from) * NODES + usize::from(to)
 }
 
@@ -241,7 +241,7 @@ fn destination(packet: &[u8]) -> Option<u8> {
     (first >> 4 == 4 && address[..3] == [10, 77, 0]).then_some(address[3])
 }
 
-fn plug(nodes: &[u8]) -> Checked<Vec<(u8, Tun)>> {
+fn create_tuns(nodes: &[u8]) -> Checked<Vec<(u8, Tun)>> {
     let refused = |error: tokio_tun::Error| Failure::Wrong(format!("a TUN device: {error}"));
     let mut ports = Vec::new();
     for node in nodes {
@@ -254,7 +254,7 @@ fn plug(nodes: &[u8]) -> Checked<Vec<(u8, Tun)>> {
         };
         let tun = tun.map_err(refused)?.pop().ok_or_else(|| Failure::Wrong("no TUN device was made".into()))?;
         if *node != HUB {
-            house(&namespace(*node), &name, &format!("{}/24", address(*node)))?;
+            move_into_namespace(&namespace(*node), &name, &format!("{}/24", address(*node)))?;
         }
         ports.push((*node, tun));
     }

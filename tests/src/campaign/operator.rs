@@ -28,27 +28,27 @@ use crate::simulator::dice::MILLION;
 /// Interval between rounds of requests to all members.
 const PAUSE: Duration = Duration::from_millis(50);
 /// Timeout for one member's answer.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Within this time, a healthy cluster either makes a change or rejects it for good.
 const GRACE: Duration = Duration::from_secs(5);
 /// Smallest cluster in which a member may be replaced.
-const WHOLE_MIN: usize = 3;
+const REPLACE_MEMBERS_MIN: usize = 3;
 
 /// A member list change that is retried until it takes effect.
 #[derive(Debug)]
-pub(crate) struct Errand {
+pub(crate) struct PendingChange {
     change: MemberChange,
     task: JoinHandle<u64>,
 }
 
-impl Errand {
-    fn begin(endpoints: Vec<String>, tls: Option<Tls>, change: MemberChange) -> Errand {
+impl PendingChange {
+    fn begin(endpoints: Vec<String>, tls: Option<Tls>, change: MemberChange) -> PendingChange {
         let task = tokio::spawn(ask(endpoints, tls, change.clone()));
-        Errand { change, task }
+        PendingChange { change, task }
     }
 }
 
-impl Drop for Errand {
+impl Drop for PendingChange {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -60,14 +60,14 @@ pub(super) async fn ask(endpoints: Vec<String>, tls: Option<Tls>, change: Member
         for endpoint in &endpoints {
             // After a restore, the campaign itself ensures that a removed member grants no locks with its old data.
             let request = lock_client::Operator::change_members_data_destroyed(endpoint, tls.as_ref(), change.clone());
-            if let Ok(Ok(Ok(view))) = timeout(ANSWER_MAX, request).await {
+            if let Ok(Ok(Ok(view))) = timeout(ANSWER_TIMEOUT, request).await {
                 return view;
             }
-            let status = timeout(ANSWER_MAX, member_status(endpoint, tls.as_ref())).await;
+            let status = timeout(ANSWER_TIMEOUT, member_status(endpoint, tls.as_ref())).await;
             if let Ok(Ok(status)) = status
                 && status.serving
                 && let Some(view) = status.view
-                && is_made(&change, &numbers(&view))
+                && is_applied(&change, &member_ids(&view))
             {
                 return view.id;
             }
@@ -77,7 +77,7 @@ pub(super) async fn ask(endpoints: Vec<String>, tls: Option<Tls>, change: Member
 }
 
 /// Whether the member list proves that the change was made. It can never prove a replacement or a promotion.
-fn is_made(change: &MemberChange, listed: &BTreeSet<u64>) -> bool {
+fn is_applied(change: &MemberChange, listed: &BTreeSet<u64>) -> bool {
     match change {
         MemberChange::Add { member, .. } => listed.contains(member),
         MemberChange::Remove { member } => !listed.contains(member),
@@ -85,7 +85,7 @@ fn is_made(change: &MemberChange, listed: &BTreeSet<u64>) -> bool {
     }
 }
 
-fn numbers(view: &ViewSummary) -> BTreeSet<u64> {
+fn member_ids(view: &ViewSummary) -> BTreeSet<u64> {
     view.members.iter().map(|member| member.id).collect()
 }
 
@@ -99,7 +99,7 @@ fn member_of(change: &MemberChange) -> u64 {
 }
 
 /// The view that does not list this store, if the member's last log line reports it.
-pub(crate) fn farewell(log: &str) -> Option<u64> {
+pub(crate) fn removal_view_in_log(log: &str) -> Option<u64> {
     log.lines().next_back().filter(|line| line.starts_with("lock-server: ")).and_then(dismissal)
 }
 
@@ -111,7 +111,7 @@ fn dismissal(line: &str) -> Option<u64> {
 
 impl Scene<'_> {
     /// Whether this log line reports the removal of a member whose change was requested.
-    pub(crate) fn expects(&self, id: u64, line: &str) -> bool {
+    pub(crate) fn is_expected_removal(&self, id: u64, line: &str) -> bool {
         self.asked_about.contains(&id) && dismissal(line).is_some()
     }
 
@@ -124,14 +124,14 @@ impl Scene<'_> {
         match change {
             MemberChange::Replace { .. } if early => {
                 self.kill(&[member]).await?;
-                self.empty(member)?;
+                self.wipe_store(member)?;
                 self.note(&format!("member {member} lost its store"));
             }
             MemberChange::Add { .. } if early => self.launch(member)?,
             _ => {}
         }
         self.note(&format!("asked for: {change:?}"));
-        self.errand = Some(Errand::begin(self.cluster.endpoints(), self.cluster.tls(), change));
+        self.errand = Some(PendingChange::begin(self.cluster.endpoints(), self.cluster.tls(), change));
         Ok(true)
     }
 
@@ -144,7 +144,7 @@ impl Scene<'_> {
                 Some(MemberChange::Add { member, address: self.cluster.endpoint(member), witness })
             }
             Fault::RemoveMember if listed.len() > 1 => Some(MemberChange::Remove { member: *self.dice.pick(&listed) }),
-            Fault::ReplaceMember if listed.len() >= WHOLE_MIN && self.all_in_sync().await => {
+            Fault::ReplaceMember if listed.len() >= REPLACE_MEMBERS_MIN && self.all_in_sync().await => {
                 let member = *self.dice.pick(&listed);
                 Some(MemberChange::Replace { member, address: self.cluster.endpoint(member) })
             }
@@ -165,7 +165,7 @@ impl Scene<'_> {
     /// Waits until the requested change has been made or abandoned, and exactly the listed members are running. All
     /// other faults must be over. If no change was requested, it returns immediately, so that the next fault hits
     /// members that are still busy.
-    pub(super) async fn conclude(&mut self) -> Checked<()> {
+    pub(super) async fn wait_for_change(&mut self) -> Checked<()> {
         if self.errand.is_none() && self.dismissed.is_empty() {
             return Ok(());
         }
@@ -201,16 +201,16 @@ impl Scene<'_> {
         let until = Instant::now() + DEADLINE;
         loop {
             self.handle_exits()?;
-            let served = self.served_list().await;
-            self.clear_away(served.as_ref().map(|view| view.id))?;
+            let served = self.active_view().await;
+            self.wipe_removed_members(served.as_ref().map(|view| view.id))?;
             if let Some(view) = served {
-                self.cluster.list(numbers(&view));
-                if self.only_listed_run().await? {
+                self.cluster.list(member_ids(&view));
+                if self.only_listed_are_running().await? {
                     return Ok(());
                 }
             }
             if Instant::now() > until {
-                let is_served = self.served_list().await.is_some();
+                let is_served = self.active_view().await.is_some();
                 let live = self.cluster.live();
                 let listed = self.cluster.listed();
                 let wrong = if is_served {
@@ -225,7 +225,7 @@ impl Scene<'_> {
     }
 
     /// The latest view, provided that all running members report a view and some member is active in the latest.
-    async fn served_list(&mut self) -> Option<ViewSummary> {
+    async fn active_view(&mut self) -> Option<ViewSummary> {
         let statuses = self.cluster.statuses().await;
         // A member reports the role of its own store, even if the list has a different store under its id.
         for (id, status) in &statuses {
@@ -243,10 +243,10 @@ impl Scene<'_> {
 
     /// Empties the stores of removed members if some member is active in the view that no longer lists them, or in a
     /// later one. Otherwise, restarts those members.
-    fn clear_away(&mut self, served: Option<u64>) -> Checked<()> {
+    fn wipe_removed_members(&mut self, served: Option<u64>) -> Checked<()> {
         for (id, gone_in) in std::mem::take(&mut self.dismissed) {
             if served.is_some_and(|view| view >= gone_in) {
-                self.empty(id)?;
+                self.wipe_store(id)?;
                 self.note(&format!("member {id}'s store was emptied"));
             } else {
                 self.launch(id)?;
@@ -255,7 +255,7 @@ impl Scene<'_> {
         Ok(())
     }
 
-    async fn only_listed_run(&mut self) -> Checked<bool> {
+    async fn only_listed_are_running(&mut self) -> Checked<bool> {
         let listed = self.cluster.listed().clone();
         let live: BTreeSet<u64> = self.cluster.live().into_iter().collect();
         for id in listed.difference(&live) {
@@ -267,7 +267,7 @@ impl Scene<'_> {
                 alone = false; // it learns of its removal, and ends
             } else {
                 self.kill(&[*id]).await?;
-                self.empty(*id)?;
+                self.wipe_store(*id)?;
             }
         }
         Ok(alone)
@@ -282,9 +282,9 @@ mod tests {
     fn a_removed_members_last_log_line_names_the_view() {
         let removed = "lock-server: member 3 cannot continue, because it was removed (view 7, last listed in view 6)\n";
         let replaced = "x\nlock-server: member 3 cannot continue, because it was replaced (view 12)\n";
-        assert_eq!(farewell(removed), Some(7));
-        assert_eq!(farewell(replaced), Some(12));
-        assert_eq!(farewell(&format!("{removed}and then it started again")), None);
-        assert_eq!(farewell("lock-server: the store is damaged"), None);
+        assert_eq!(removal_view_in_log(removed), Some(7));
+        assert_eq!(removal_view_in_log(replaced), Some(12));
+        assert_eq!(removal_view_in_log(&format!("{removed}and then it started again")), None);
+        assert_eq!(removal_view_in_log("lock-server: the store is damaged"), None);
     }
 }

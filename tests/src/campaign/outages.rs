@@ -20,7 +20,7 @@ impl Scene<'_> {
     }
 
     /// Injects a fault for which [`Fault::is_outage`] is true.
-    pub(super) async fn black_out(&mut self, fault: Fault) -> Checked<Vec<Undo>> {
+    pub(super) async fn inject_outage(&mut self, fault: Fault) -> Checked<Vec<Undo>> {
         let mut running: Vec<u64> = self.cluster.live().into_iter().filter(|id| !self.stopped.contains(id)).collect();
         if fault == Fault::NoMajority {
             let listed = self.cluster.listed();
@@ -28,7 +28,7 @@ impl Scene<'_> {
             for _ in 0..(listed.len() / 2).min(running.len()) {
                 running.swap_remove(self.dice.index(running.len()));
             }
-            if !Fault::Kill.forgets(self.cluster.durability()) {
+            if !Fault::Kill.destroys_log(self.cluster.durability()) {
                 self.kill(&running).await?;
                 return Ok(running.into_iter().map(Undo::Launch).collect());
             }

@@ -19,7 +19,7 @@ use crate::simulator::dice::Dice;
 const CALLERS: usize = 3;
 const NAMES: [&str; 2] = ["reserved/0", "reserved/1"];
 /// The range of reservation durations in ms, and the sessions' lease. The waiting period after a restore covers both.
-const TERM_MS: (u64, u64) = (1_000, 3_000);
+const DURATION_MS: (u64, u64) = (1_000, 3_000);
 const LEASE: Duration = Duration::from_secs(2);
 /// Timeout for a connection or a lock.
 const WAIT: Duration = Duration::from_secs(3);
@@ -70,7 +70,7 @@ impl Reservers {
         let builder = builder.name("reserver").lease(LEASE).no_cache().connect_timeout(WAIT);
         let shared = Arc::new(Shared { builder, state: Mutex::default() });
         let mut dice = Dice::new(!seed);
-        let tasks = (0..CALLERS).map(|_| Arc::clone(&shared).live(Dice::new(dice.number()))).collect();
+        let tasks = (0..CALLERS).map(|_| Arc::clone(&shared).run_caller(Dice::new(dice.number()))).collect();
         Reservers { shared, tasks }
     }
 
@@ -100,9 +100,9 @@ impl Reservers {
 
 /// Asks a restored cluster for a free lock during its waiting period (L44). The regular callers reach that cluster too
 /// late to test this.
-pub(super) async fn nothing_is_reserved_until(builder: Builder, end: Instant) -> Checked<()> {
+pub(super) async fn check_nothing_reserved_until(builder: Builder, end: Instant) -> Checked<()> {
     let name = LockName::new("reserved/early").expect("a short text");
-    let call = ReservationCall::Take(Box::new(Take::new(vec![name], "early", Term::Ms(TERM_MS.0))));
+    let call = ReservationCall::Take(Box::new(Take::new(vec![name], "early", Term::Ms(DURATION_MS.0))));
     let asked = async { builder.connect_operator().await.ok()?.reservation_call(call).await.ok() };
     match timeout_at(end, Box::pin(asked)).await {
         Ok(Some(answer)) if Instant::now() < end => {
@@ -138,7 +138,7 @@ impl Shared {
     }
 
     /// Reconnects after every error, because a restore replaces the cluster.
-    async fn live(self: Arc<Self>, mut dice: Dice) {
+    async fn run_caller(self: Arc<Self>, mut dice: Dice) {
         while !self.state().is_ending {
             if let Ok(operator) = self.builder.clone().connect_operator().await {
                 while !self.state().is_ending && Box::pin(self.use_lock(&operator, &mut dice)).await.is_ok() {
@@ -152,7 +152,7 @@ impl Shared {
     async fn use_lock(&self, operator: &Operator, dice: &mut Dice) -> Result<(), Interrupted> {
         let name = LockName::new(*dice.pick(&NAMES))?;
         let holder = format!("{:x}", dice.number());
-        let mut take = Take::new(vec![name], holder, Term::Ms(dice.between(TERM_MS)));
+        let mut take = Take::new(vec![name], holder, Term::Ms(dice.between(DURATION_MS)));
         take.wants_promise = true;
         take.take_over = if dice.chance(250_000) { TakeOver::AfterPromise } else { TakeOver::Never };
         let taking = ReservationCall::Take(Box::new(take.clone()));
@@ -257,7 +257,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_check_refuses_an_overlap_and_a_falling_token() {
+    fn the_check_rejects_an_overlap_and_a_decreasing_token() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let guarantee = |holder: &str, token, sent| Guarantee {

@@ -9,12 +9,12 @@ use lock_client::MemberChange;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::fault::{Fault, Nodes};
-use super::fleet::{DEADLINE, all_are_granted};
+use super::fleet::{DEADLINE, wait_until_all_granted};
 use super::ground::{client_node, member_node};
 use super::nemesis::Scene;
 use super::network::Link;
 use super::operator::ask;
-use super::reservers::nothing_is_reserved_until;
+use super::reservers::check_nothing_reserved_until;
 use crate::lab::{Checked, Failure};
 
 /// Covers the clients' leases and the periods of their jobs, whose latest marks a restore can lose.
@@ -22,7 +22,7 @@ pub(super) const MAX_LEASE: Duration = Duration::from_secs(5);
 /// Long enough for two active clusters to grant the same locks.
 const OVERLAP: Duration = Duration::from_secs(8);
 /// Number of clients on the restored member's side of a partition.
-const CLIENTS_BESIDE: usize = 2;
+const MINORITY_CLIENTS: usize = 2;
 
 impl Scene<'_> {
     /// Injects and then undoes a fault for which [`Fault::is_restore`] is true.
@@ -42,22 +42,22 @@ impl Scene<'_> {
         self.launch(survivor)?;
         if fault == Fault::RestoreAlone {
             for member in &others {
-                self.make(MemberChange::Remove { member: *member }).await?;
+                self.apply_change(MemberChange::Remove { member: *member }).await?;
             }
-            tokio::join!(nothing_is_reserved_until(self.cluster.client(), waits_until), sleep(wait)).0?;
+            tokio::join!(check_nothing_reserved_until(self.cluster.client(), waits_until), sleep(wait)).0?;
         } else {
-            self.set_apart(survivor);
+            self.partition_off(survivor);
             // A running client does not switch to a cluster that has only a minority of its endpoints, so each restored
             // cluster gets new clients.
             let restored_clusters = if fault == Fault::RestoreTwice { 2 } else { 1 };
-            for slot in 0..restored_clusters * CLIENTS_BESIDE {
+            for slot in 0..restored_clusters * MINORITY_CLIENTS {
                 let heir = self.start_client(slot)?;
                 std::mem::replace(&mut self.clients[slot], heir).kill().await?;
             }
         }
         if fault == Fault::RestoreTwice {
             wait = wait.max(self.cluster.restore(others[0], MAX_LEASE)?);
-            others[1..].iter().try_for_each(|id| self.empty(*id))?;
+            others[1..].iter().try_for_each(|id| self.wipe_store(*id))?;
         }
         self.note(&format!("members {others:?} start"));
         others.iter().try_for_each(|id| self.launch(*id))?;
@@ -79,30 +79,30 @@ impl Scene<'_> {
             if fault == Fault::RestoreAlone {
                 let address = self.cluster.endpoint(member);
                 let witness = self.cluster.places()[&member].witness;
-                self.make(MemberChange::Add { member, address, witness }).await?;
+                self.apply_change(MemberChange::Add { member, address, witness }).await?;
             }
-            self.empty(member)?;
+            self.wipe_store(member)?;
             self.launch(member)?;
         }
         self.converge().await?;
         sleep(if fault == Fault::RestoreAlone { Duration::ZERO } else { wait }).await;
         let clients: Vec<u64> = self.clients.iter().map(|client| client.number()).collect();
-        all_are_granted(&self.crew.books, &clients).await
+        wait_until_all_granted(&self.crew.books, &clients).await
     }
 
     /// Cuts off this member together with the first few clients.
-    fn set_apart(&self, member: u64) {
+    fn partition_off(&self, member: u64) {
         if let Some(network) = self.ground.network() {
             let members: Vec<u8> = self.cluster.listed().iter().copied().map(member_node).collect();
             let clients: Vec<u8> = (0..self.clients.len()).map(client_node).collect();
-            let is_here = |node| node == member_node(member) || clients[..CLIENTS_BESIDE].contains(&node);
+            let is_here = |node| node == member_node(member) || clients[..MINORITY_CLIENTS].contains(&node);
             let nodes = Nodes { members: &members, clients: &clients };
             let cut = Link { cut: true, ..Link::default() };
             network.shape(&nodes.with(cut, |from, to| is_here(from) != is_here(to)));
         }
     }
 
-    async fn make(&mut self, change: MemberChange) -> Checked<()> {
+    async fn apply_change(&mut self, change: MemberChange) -> Checked<()> {
         let asked = ask(self.cluster.endpoints(), self.cluster.tls(), change.clone());
         let view = timeout(DEADLINE, asked).await.map_err(|_| Failure::Wrong(format!("not made: {change:?}")))?;
         self.note(&format!("made by view {view}: {change:?}"));

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::commands::Commands;
 use super::fault::Fault;
-use super::fleet::{Books, Crew, all_are_granted};
+use super::fleet::{ClientConfig, SharedReports, wait_until_all_granted};
 use super::ground::{CLIENTS, Ground};
 use super::kill_loops::KillLoops;
 use super::languages::Languages;
@@ -30,7 +30,7 @@ use crate::simulator::dice::Dice;
 const LOCKS: (u64, u64) = (2, 5);
 const LEASE_MS: (u64, u64) = (1000, 4000);
 /// Words that must not appear in a member's log.
-const BAD_WORDS: [&str; 3] = [" ERROR ", "panicked at", "this is a bug"];
+const FORBIDDEN_LOG_PHRASES: [&str; 3] = [" ERROR ", "panicked at", "this is a bug"];
 
 /// A round's settings.
 #[derive(Clone, Debug)]
@@ -97,13 +97,13 @@ pub async fn run_round(settings: &RoundSettings, ground: &Ground) -> Result<Repo
     let size = settings.members.unwrap_or(*dice.pick(&[1, 3, 3, 3, 5, 5]));
     let has_tls = settings.tls.unwrap_or(dice.below(2) == 0);
     let threads = settings.network_threads.unwrap_or(*dice.pick(&[0, 0, 1, 3]));
-    let mut scene = match found(settings, ground, Setup { size, has_tls, threads }, &mut dice).await {
+    let mut scene = match create_scene(settings, ground, Setup { size, has_tls, threads }, &mut dice).await {
         Ok(scene) => scene,
         Err(failure) => return Err(Violation { what: failure.to_string(), evidence: PathBuf::new() }),
     };
     let traffic = || ground.network().map(Network::traffic).unwrap_or_default();
     let before = traffic();
-    let outcome = torment(settings, &mut scene, has_tls || threads > 0).await;
+    let outcome = inject_faults(settings, &mut scene, has_tls || threads > 0).await;
     let after = traffic();
     if let Some(network) = ground.network() {
         network.heal();
@@ -123,14 +123,19 @@ pub async fn run_round(settings: &RoundSettings, ground: &Ground) -> Result<Repo
         let disks = scene.disks.kind;
         let network = format!("TLS {has_tls}, {threads} network threads");
         let what = format!("{failure} (seed {}, {size} members, {mode} on {disks}, {network})", settings.seed);
-        if let Err(error) = keep(&evidence, &what, &scene) {
+        if let Err(error) = save_evidence(&evidence, &what, &scene) {
             eprintln!("the data of the failed round cannot be stored in {}: {error}", evidence.display());
         }
         Violation { what, evidence }
     })
 }
 
-async fn found<'a>(settings: &RoundSettings, ground: &'a Ground, setup: Setup, dice: &mut Dice) -> Checked<Scene<'a>> {
+async fn create_scene<'a>(
+    settings: &RoundSettings,
+    ground: &'a Ground,
+    setup: Setup,
+    dice: &mut Dice,
+) -> Checked<Scene<'a>> {
     let Setup { size, has_tls, threads } = setup;
     let witness = settings.witness.unwrap_or(dice.below(3) == 0) && size >= 3;
     let mut cluster = Cluster::new(&settings.server, ground.places(size, witness)?)?;
@@ -142,7 +147,7 @@ async fn found<'a>(settings: &RoundSettings, ground: &'a Ground, setup: Setup, d
     }
     let disks = ground.disks(&cluster, dice)?;
     cluster.pipe_outputs()?;
-    let crew = Crew {
+    let crew = ClientConfig {
         program: settings.program.clone(),
         endpoints: cluster.endpoints(),
         forwarding_ports: if settings.one_address { cluster.open_forwarding_ports() } else { Vec::new() },
@@ -150,7 +155,7 @@ async fn found<'a>(settings: &RoundSettings, ground: &'a Ground, setup: Setup, d
         locks: dice.between(LOCKS),
         is_calm: false,
         languages: settings.languages.clone(),
-        books: Books::default(),
+        books: SharedReports::default(),
     };
     let mut scene = Scene::new(ground, disks, cluster, Hosts::new()?, crew, Dice::new(dice.number()));
     scene.verbose = settings.verbose;
@@ -170,7 +175,7 @@ fn draw_mode(dice: &mut Dice) -> Durability {
     }
 }
 
-async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>, has_many_clients: bool) -> Checked<Report> {
+async fn inject_faults(settings: &RoundSettings, scene: &mut Scene<'_>, has_many_clients: bool) -> Checked<Report> {
     let books = scene.crew.books.clone();
     let many_clients =
         if has_many_clients { Some(ManyClients::gather(&scene.cluster, books.clone()).await?) } else { None };
@@ -181,12 +186,13 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>, has_many_clien
     let commands = settings.lockctl.as_deref().map(|lockctl| Commands::start(lockctl, scene)).transpose()?;
     let in_namespaces = scene.ground.network().is_some();
     let all = if settings.only.is_empty() { Fault::value_variants() } else { settings.only.as_slice() };
-    let mut among: Vec<Fault> = all.iter().copied().filter(|fault| in_namespaces || !fault.is_of_network()).collect();
+    let mut among: Vec<Fault> =
+        all.iter().copied().filter(|fault| in_namespaces || !fault.is_network_fault()).collect();
     among.retain(|fault| !fault.is_restore() || !settings.only.is_empty());
     let has_restores = among.iter().any(|fault| fault.is_restore());
     let probe = Probe::start(scene.cluster.client(), if has_restores { restores::MAX_LEASE } else { probe::LEASE });
     let reservers = Reservers::start(scene.cluster.client(), settings.seed);
-    everybody_is_served(scene, &books).await?;
+    check_all_clients_served(scene, &books).await?;
     let returns = match settings.kill_loops {
         Some(loops) => scene.kill_loops(loops).await?,
         None => Vec::new(),
@@ -205,7 +211,7 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>, has_many_clien
     let anywhere = views(1..=u64::MAX, scene.cluster.listed().iter().copied());
     let agreed = scene.cluster.agree(&anywhere).await?;
     let converged = healed_at.elapsed();
-    everybody_is_served(scene, &books).await?;
+    check_all_clients_served(scene, &books).await?;
     let served = probe.count();
     let is_each_kind_served = || books.open().usage.values().any(|usage| usage.permits > 0 && usage.starts > 0);
     while probe.count() == served || !is_each_kind_served() {
@@ -234,7 +240,7 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>, has_many_clien
     let probed = probe.count();
     let longest_gap = probe.end().await;
     scene.cluster.settle(&anywhere).await?;
-    no_bad_words(scene)?;
+    check_logs(scene)?;
     let (operations, undecided) = books.check().await?;
     let history = books.open().calls.end();
     let verdicts = match &settings.porcupine {
@@ -272,15 +278,17 @@ async fn torment(settings: &RoundSettings, scene: &mut Scene<'_>, has_many_clien
     })
 }
 
-async fn everybody_is_served(scene: &Scene<'_>, books: &Books) -> Checked<()> {
+async fn check_all_clients_served(scene: &Scene<'_>, books: &SharedReports) -> Checked<()> {
     let clients: Vec<u64> = scene.clients.iter().map(|client| client.number()).collect();
-    all_are_granted(books, &clients).await
+    wait_until_all_granted(books, &clients).await
 }
 
-fn no_bad_words(scene: &Scene<'_>) -> Checked<()> {
+fn check_logs(scene: &Scene<'_>) -> Checked<()> {
     for id in scene.cluster.places().keys().filter(|id| !scene.starved.contains(id)) {
         let log = fs::read_to_string(scene.cluster.log(*id))?;
-        let is_bad = |line: &&str| BAD_WORDS.iter().any(|word| line.contains(word)) && !scene.expects(*id, line);
+        let is_bad = |line: &&str| {
+            FORBIDDEN_LOG_PHRASES.iter().any(|word| line.contains(word)) && !scene.is_expected_removal(*id, line)
+        };
         if let Some(line) = log.lines().find(is_bad) {
             return Err(Failure::Wrong(format!("member {id} logs: {line}")));
         }
@@ -289,7 +297,7 @@ fn no_bad_words(scene: &Scene<'_>) -> Checked<()> {
 }
 
 /// Saves the violation, the faults, the history and the logs.
-fn keep(evidence: &Path, what: &str, scene: &Scene<'_>) -> std::io::Result<()> {
+fn save_evidence(evidence: &Path, what: &str, scene: &Scene<'_>) -> std::io::Result<()> {
     fs::create_dir_all(evidence)?;
     fs::write(evidence.join("what.txt"), format!("{what}\n\n{}\n", scene.log.join("\n")))?;
     let mut book = scene.crew.books.open();

@@ -33,7 +33,7 @@ const RENEWAL_MIN: Duration = Duration::from_secs(1);
 
 impl Scene<'_> {
     /// Injects a fault for which [`Fault::is_short_pauses`] is true, and checks its effects.
-    pub(super) async fn endure_short_pauses(&mut self, fault: Fault) -> Checked<()> {
+    pub(super) async fn run_short_pauses(&mut self, fault: Fault) -> Checked<()> {
         // Recovering from an earlier fault causes view changes of its own, so skip this step until that is over. Before
         // the first fault, there is nothing to recover from.
         if !self.faults.is_empty() && !self.await_sync().await {

@@ -14,7 +14,7 @@ use tokio_tun::Tun;
 use crate::lab::{Checked, Failure, has_shared_memory};
 
 /// The environment variable that is set to `PROBING` or `RUNNING` inside the namespaces.
-const INSIDE: &str = "PLUMERIA_CAMPAIGN_INSIDE";
+const INSIDE_VARIABLE: &str = "PLUMERIA_CAMPAIGN_INSIDE";
 const PROBING: &str = "probe";
 const RUNNING: &str = "run";
 
@@ -50,28 +50,28 @@ pub enum Entered {
 
 /// Restarts this process inside new namespaces if possible. Must be the first call in `main`.
 pub fn enter() -> Entered {
-    match std::env::var(INSIDE).as_deref() {
-        Ok(PROBING) => match settle() {
+    match std::env::var(INSIDE_VARIABLE).as_deref() {
+        Ok(PROBING) => match prepare_namespaces() {
             Ok(_) => std::process::exit(0),
             Err(failure) => {
                 eprintln!("{failure}");
                 std::process::exit(1);
             }
         },
-        Ok(_) => settle().map_or_else(|failure| Entered::Impossible(failure.to_string()), Entered::Inside),
-        Err(_) => Entered::Impossible(leave_for_inside()),
+        Ok(_) => prepare_namespaces().map_or_else(|failure| Entered::Impossible(failure.to_string()), Entered::Inside),
+        Err(_) => Entered::Impossible(reexec_in_namespaces()),
     }
 }
 
 /// Re-executes this binary inside the namespaces. Returns only on failure, with the reason.
-fn leave_for_inside() -> String {
+fn reexec_in_namespaces() -> String {
     let again = |what: &str| -> std::io::Result<Command> {
         let mut command = Command::new("unshare");
         if !geteuid().is_root() {
             command.args(["--user", "--map-root-user"]);
         }
         command.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "--"]);
-        command.arg(std::env::current_exe()?).args(std::env::args_os().skip(1)).env(INSIDE, what);
+        command.arg(std::env::current_exe()?).args(std::env::args_os().skip(1)).env(INSIDE_VARIABLE, what);
         Ok(command)
     };
     let probed = again(PROBING).and_then(|mut probe| probe.stdin(Stdio::null()).output());
@@ -89,7 +89,7 @@ fn leave_for_inside() -> String {
 }
 
 /// Prepares the new namespaces and detects their features.
-fn settle() -> Checked<Space> {
+fn prepare_namespaces() -> Checked<Space> {
     run("mount", &["-t", "tmpfs", "none", "/run"])?;
     if has_shared_memory() {
         run("mount", &["-t", "tmpfs", "none", "/dev/shm"])?;
@@ -104,7 +104,7 @@ fn settle() -> Checked<Space> {
 }
 
 /// Moves an interface with this address into a new network namespace.
-pub(crate) fn house(name: &str, interface: &str, address: &str) -> Checked<()> {
+pub(crate) fn move_into_namespace(name: &str, interface: &str, address: &str) -> Checked<()> {
     run("ip", &["netns", "add", name])?;
     run("ip", &["link", "set", interface, "netns", name])?;
     run("ip", &["-n", name, "addr", "add", address, "dev", interface])?;
@@ -118,13 +118,13 @@ pub(crate) fn entrance(name: &str) -> Vec<String> {
 }
 
 /// A further command-line prefix, which makes the process see an uptime that is this many seconds longer.
-pub(crate) fn older(seconds: u64) -> Vec<String> {
+pub(crate) fn uptime_offset_prefix(seconds: u64) -> Vec<String> {
     let seconds = seconds.to_string();
     ["unshare", "--time", "--boottime", &seconds, "--monotonic", &seconds, "--"].map(str::to_owned).into()
 }
 
 /// A further command-line prefix, which makes the process see a machine that was suspended for this many seconds.
-pub(crate) fn suspended(seconds: u64) -> Vec<String> {
+pub(crate) fn suspend_offset_prefix(seconds: u64) -> Vec<String> {
     ["unshare", "--time", "--boottime", &seconds.to_string(), "--"].map(str::to_owned).into()
 }
 

@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn two_grants_under_one_token_lose_an_update_and_are_found() {
+    fn two_grants_with_the_same_token_lose_an_update_and_are_detected() {
         let mut stores = Stores::default();
         for client in [1, 2] {
             assert_eq!(stores.serve(client, &ask(Store::Fenced, 5, 0, None), 9), holds(0));

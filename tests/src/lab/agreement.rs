@@ -11,11 +11,11 @@ use lock_client::MemberStatus;
 use lock_protocol::{Role, ViewMember, ViewSummary};
 use tokio::time::{Instant, sleep};
 
-use super::cluster::{Cluster, DEADLINE, POLL, WATCHED};
+use super::cluster::{Cluster, DEADLINE, OBSERVATION_TIME, POLL};
 use super::failure::{Checked, disturbed, wrong};
 
 /// The longest that the members take to process everything a killed member had sent.
-const LAST_ACK: Duration = Duration::from_millis(200);
+const DRAIN_TIME: Duration = Duration::from_millis(200);
 
 /// Expected view.
 #[derive(Clone, Debug)]
@@ -106,14 +106,14 @@ impl Cluster {
             statuses.retain(|id, _| among.contains(id));
             let agreed = self.judge(among.len(), expected, &statuses)?;
             if let Some(agreed) = agreed
-                && (!with_state || states.are_one(&self.replicas(among)))
+                && (!with_state || states.all_agree(&self.replicas(among)))
             {
                 return Ok(agreed);
             }
             if Instant::now() > deadline {
                 return wrong(format!(
                     "within {DEADLINE:?} the members did not come to {expected:?}: {}",
-                    described(&statuses)
+                    describe_statuses(&statuses)
                 ));
             }
             sleep(POLL).await;
@@ -139,7 +139,7 @@ impl Cluster {
             return disturbed(format!(
                 "an unexpected view above {} was formed: {}",
                 expected.view.end(),
-                described(statuses)
+                describe_statuses(statuses)
             ));
         }
         let all = statuses.len() == count && views.len() == count;
@@ -149,7 +149,7 @@ impl Cluster {
             return Ok(None);
         }
         if views.iter().any(|view| contradicts(view, first)) {
-            return wrong(format!("members disagree about view {}: {}", first.id, described(statuses)));
+            return wrong(format!("members disagree about view {}: {}", first.id, describe_statuses(statuses)));
         }
         if views.iter().any(|view| view != first) {
             return Ok(None);
@@ -168,7 +168,7 @@ impl Cluster {
             let Expected { primary, .. } = expected;
             return disturbed(format!(
                 "expected one of {primary:?} as primary and {in_sync:?} in sync: {}",
-                described(statuses)
+                describe_statuses(statuses)
             ));
         }
         if !primary_fits || !all_in_sync {
@@ -183,9 +183,9 @@ impl Cluster {
     /// Fails if the view changes or an op is committed.
     pub async fn stands_still(&self) -> Checked<()> {
         // Acknowledgements from the lost members may still be in flight.
-        sleep(LAST_ACK).await;
-        let before = self.answering().await?;
-        let until = Instant::now() + WATCHED;
+        sleep(DRAIN_TIME).await;
+        let before = self.await_statuses().await?;
+        let until = Instant::now() + OBSERVATION_TIME;
         while Instant::now() < until {
             for (id, now) in self.statuses().await {
                 let Some(then) = before.get(&id) else { continue };
@@ -199,10 +199,10 @@ impl Cluster {
     }
 
     /// Waits until none of these members is the active primary.
-    pub(super) async fn has_no_primary_among(&self, members: &[u64]) -> Checked<()> {
+    pub(super) async fn await_no_primary_among(&self, members: &[u64]) -> Checked<()> {
         let deadline = Instant::now() + DEADLINE;
         let serves = |it: &MemberStatus| members.contains(&it.id) && it.serving && it.role == Role::Primary;
-        while self.answering().await?.values().any(serves) {
+        while self.await_statuses().await?.values().any(serves) {
             if Instant::now() > deadline {
                 return wrong(format!("a primary has served for {DEADLINE:?} without a majority"));
             }
@@ -212,7 +212,7 @@ impl Cluster {
     }
 
     /// The statuses of all running members, once they all respond.
-    pub(crate) async fn answering(&self) -> Checked<BTreeMap<u64, MemberStatus>> {
+    pub(crate) async fn await_statuses(&self) -> Checked<BTreeMap<u64, MemberStatus>> {
         let deadline = Instant::now() + DEADLINE;
         loop {
             let statuses = self.statuses().await;
@@ -220,7 +220,7 @@ impl Cluster {
                 return Ok(statuses);
             }
             if Instant::now() > deadline {
-                return wrong(format!("some members do not answer; these do: {}", described(&statuses)));
+                return wrong(format!("some members do not answer; these do: {}", describe_statuses(&statuses)));
             }
             sleep(POLL).await;
         }
@@ -230,12 +230,12 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the view changes.
-    pub async fn keeps_view(&self, number: u64) -> Checked<()> {
-        let until = Instant::now() + WATCHED;
+    pub async fn check_view_unchanged(&self, number: u64) -> Checked<()> {
+        let until = Instant::now() + OBSERVATION_TIME;
         while Instant::now() < until {
             let statuses = self.statuses().await;
             if statuses.values().any(|status| view_of(status) != number) {
-                return disturbed(format!("view {number} ended without a reason: {}", described(&statuses)));
+                return disturbed(format!("view {number} ended without a reason: {}", describe_statuses(&statuses)));
             }
             sleep(POLL).await;
         }
@@ -266,7 +266,7 @@ impl States {
         Ok(())
     }
 
-    fn are_one(&self, live: &[u64]) -> bool {
+    fn all_agree(&self, live: &[u64]) -> bool {
         let floor = self.floor.unwrap_or(0);
         self.seen.range(floor..).any(|(_, hashes)| live.iter().all(|id| hashes.contains_key(id)))
     }
@@ -299,7 +299,7 @@ fn line(status: &MemberStatus) -> String {
     )
 }
 
-fn described(statuses: &BTreeMap<u64, MemberStatus>) -> String {
+fn describe_statuses(statuses: &BTreeMap<u64, MemberStatus>) -> String {
     let lines: Vec<String> = statuses.iter().map(|(id, status)| format!("member {id}: {}", line(status))).collect();
     if lines.is_empty() { "no member answers".into() } else { lines.join("; ") }
 }

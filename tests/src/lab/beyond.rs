@@ -33,7 +33,7 @@ fn name(text: &str) -> Checked<LockName> {
     LockName::new(text).map_err(|error| Failure::Wrong(error.to_string()))
 }
 
-fn anybody(number: u64) -> Expected {
+fn with_any_primary(number: u64) -> Expected {
     view(number, [1, 2, 3])
 }
 
@@ -45,21 +45,21 @@ pub(super) async fn primary_restarts_at_once(programs: Programs, way: Way) -> Ch
         stage.stop(agreed.primary).await?;
         stage.restart(agreed.primary).await?;
         // A new client asks as soon as any member answers.
-        stage.keeper.still_holds(&stage.cluster).await?;
-        agreed = stage.agrees(&anybody(round + 1)).await?;
+        stage.keeper.check_still_holds(&stage.cluster).await?;
+        agreed = stage.await_view(&with_any_primary(round + 1)).await?;
     }
     stage.finish(&view(agreed.view, [agreed.primary])).await
 }
 
 /// Scenario 18: backups are killed and immediately restarted, several times. The group keeps serving in the same view.
 pub(super) async fn backup_restarts_at_once(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::stormy(&programs, way, 3).await?;
+    let mut stage = Stage::under_load(&programs, way, 3).await?;
     for round in 0..ROUNDS {
         let backup = 2 + round % 2;
         stage.stop(backup).await?;
         stage.restart(backup).await?;
-        stage.agrees(&view(1, [1])).await?;
-        stage.serves_without_interruption().await?;
+        stage.await_view(&view(1, [1])).await?;
+        stage.check_uninterrupted().await?;
     }
     stage.finish(&view(1, [1])).await
 }
@@ -87,7 +87,7 @@ pub(super) async fn revoke_is_lost(programs: Programs, way: Way) -> Checked<()> 
             })
         };
         let waits = wait_for(lost.to_string());
-        is_waited_for(&stage, &lost).await?;
+        await_waiter(&stage, &lost).await?;
         let wants = wait_for(idle_name);
         tokio::task::yield_now().await;
         stage.cluster.stop(agreed.primary, Blow::Kill).await?;
@@ -115,7 +115,7 @@ pub(super) async fn revoke_is_lost(programs: Programs, way: Way) -> Checked<()> 
 }
 
 /// Waits until the service reports a waiter for the lock.
-async fn is_waited_for(stage: &Stage, name: &LockName) -> Checked<()> {
+async fn await_waiter(stage: &Stage, name: &LockName) -> Checked<()> {
     let looker = connect(&stage.cluster.endpoints(), "looker", Duration::from_secs(60)).await?;
     let deadline = Instant::now() + DEADLINE;
     while looker.inspect(name.as_str()).await?.waiters.is_empty() {
@@ -129,7 +129,7 @@ async fn is_waited_for(stage: &Stage, name: &LockName) -> Checked<()> {
 
 /// Scenario 20: all members die and come back. They remember all holders.
 pub(super) async fn all_restart(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::stormy(&programs, way, 3).await?;
+    let mut stage = Stage::under_load(&programs, way, 3).await?;
     let kept = RawSession::open(&stage.cluster).await?;
     let cached = name("kept")?;
     let token = kept.acquire(1, &cached).await?;
@@ -143,13 +143,13 @@ pub(super) async fn all_restart(programs: Programs, way: Way) -> Checked<()> {
     for id in 1..=3 {
         stage.cluster.launch(id)?;
     }
-    stage.keeper.still_holds(&stage.cluster).await?;
+    stage.keeper.check_still_holds(&stage.cluster).await?;
     // Resend the same request. It has already been executed, so it gets the same answer.
     let again = kept.acquire(1, &cached).await?;
     if again != token {
         return wrong(format!("the same acquire was answered with token {token} and, after a restart of all, {again}"));
     }
-    stage.serves().await?;
+    stage.check_available().await?;
     kept.close().await?;
     // The number of views depends on how far apart the members stop and start.
     stage.finish(&views(2..=u64::MAX, 1..=3)).await
@@ -259,31 +259,31 @@ pub(super) async fn lost_store_is_replaced(programs: Programs, way: Way) -> Chec
     let token = kept.acquire(1, &cached).await?;
     // Write more than the log retains, so that a member with an empty store needs a snapshot.
     let hoarder = RawSession::open(&stage.cluster).await?;
-    hoarder.take_long_names(LOCKS_FOR_SNAPSHOT).await?;
+    hoarder.acquire_long_names(LOCKS_FOR_SNAPSHOT).await?;
     stage.stop(1).await?;
     stage.cluster.wipe(1)?;
     stage.restart(1).await?;
     // View 2 has a new primary, view 3 lists the new store, and in view 4 that store is in sync.
-    let mut agreed = stage.agrees(&view(4, [2, 3])).await?;
+    let mut agreed = stage.await_view(&view(4, [2, 3])).await?;
     // Among equally up-to-date members, the one with the lowest number takes over.
     for _ in 0..HAND_OVERS_MAX {
         stage.cluster.settle(&view(agreed.view, [agreed.primary])).await?;
         stage.cluster.stop(agreed.primary, Blow::Term).await?;
         let others: Vec<u64> = (1..=3).filter(|id| *id != agreed.primary).collect();
-        let next = stage.agrees(&view(agreed.view + 1, others)).await?;
+        let next = stage.await_view(&view(agreed.view + 1, others)).await?;
         if next.primary == 1 {
-            stage.keeper.still_holds(&stage.cluster).await?;
+            stage.keeper.check_still_holds(&stage.cluster).await?;
             let again = kept.acquire(1, &cached).await?;
             if again != token {
                 return wrong(format!("the same acquire was answered with {token}, and by the new store with {again}"));
             }
-            stage.serves().await?;
+            stage.check_available().await?;
             kept.close().await?;
             hoarder.close().await?;
             return stage.finish(&view(next.view, [1])).await;
         }
         stage.cluster.launch(agreed.primary)?;
-        agreed = stage.agrees(&view(next.view, [next.primary])).await?;
+        agreed = stage.await_view(&view(next.view, [next.primary])).await?;
     }
     disturbed("member 1 did not become primary after several hand-overs")
 }

@@ -31,7 +31,7 @@ pub(crate) const POLL: Duration = Duration::from_millis(5);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a test watches to confirm that nothing happens. This is longer than members need to suspect, propose and
 /// step down (2.25 s, 30 to 100 ms and 2.5 s in the lab).
-pub(crate) const WATCHED: Duration = Duration::from_millis(3200);
+pub(crate) const OBSERVATION_TIME: Duration = Duration::from_millis(3200);
 const PORT: u16 = 7100;
 const CONTROL_PORT: u16 = 7200;
 const METRICS_PORT: u16 = 7300;
@@ -41,12 +41,12 @@ const LOG_MIB: u64 = 4;
 
 thread_local! {
     /// The log tails of the last cluster that this thread dropped.
-    static LAST_WORDS: RefCell<String> = const { RefCell::new(String::new()) };
+    static LAST_LOG_TAILS: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
 /// The log tails of this thread's last cluster, for a failure report.
 pub fn last_words() -> String {
-    LAST_WORDS.take()
+    LAST_LOG_TAILS.take()
 }
 
 /// How a member is stopped.
@@ -162,7 +162,7 @@ impl Cluster {
     }
 
     /// Sets the command that starts this member.
-    pub fn set_through(&mut self, id: u64, through: Vec<String>) {
+    pub fn set_launcher(&mut self, id: u64, through: Vec<String>) {
         if let Some(place) = self.launcher.program.places.get_mut(&id) {
             place.through = through;
         }
@@ -453,7 +453,7 @@ impl Drop for Cluster {
         for output in self.outputs.values() {
             output.unblock();
         }
-        LAST_WORDS.set(self.launcher.last_words());
+        LAST_LOG_TAILS.set(self.launcher.last_words());
     }
 }
 

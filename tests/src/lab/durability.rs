@@ -66,7 +66,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if this takes too long.
-    pub async fn await_guards(&self) -> Checked<()> {
+    pub async fn await_mirrors(&self) -> Checked<()> {
         let live = self.live();
         let guard = |id: &u64| live.iter().rev().find(|other| *other < id).or(live.last());
         let deadline = Instant::now() + DEADLINE;

@@ -14,8 +14,8 @@ use tempfile::TempDir;
 use super::failure::{Checked, wrong};
 
 /// The field offsets and size of `faults` in `host.c`, in bytes.
-const FLUSH_MS_AT: u64 = 0;
-const STEP_S_AT: u64 = 8;
+const FLUSH_MS_OFFSET: u64 = 0;
+const STEP_S_OFFSET: u64 = 8;
 const FAULTS_BYTES: u64 = 16;
 
 /// The compiled library, and the faults of each numbered host.
@@ -58,7 +58,7 @@ impl Hosts {
     /// # Errors
     /// Fails if a file cannot be written.
     pub fn delay_flushes(&self, host: u8, delay: Duration) -> Checked<()> {
-        Ok(self.open(host)?.write_all_at(&(delay.as_millis() as i64).to_ne_bytes(), FLUSH_MS_AT)?)
+        Ok(self.open(host)?.write_all_at(&(delay.as_millis() as i64).to_ne_bytes(), FLUSH_MS_OFFSET)?)
     }
 
     /// Sets this host's wall clock to this machine's time plus `seconds`.
@@ -66,7 +66,7 @@ impl Hosts {
     /// # Errors
     /// Fails if a file cannot be written.
     pub fn step_clock(&self, host: u8, seconds: i64) -> Checked<()> {
-        Ok(self.open(host)?.write_all_at(&seconds.to_ne_bytes(), STEP_S_AT)?)
+        Ok(self.open(host)?.write_all_at(&seconds.to_ne_bytes(), STEP_S_OFFSET)?)
     }
 
     fn open(&self, host: u8) -> Checked<File> {

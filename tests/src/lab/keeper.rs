@@ -15,7 +15,7 @@ use super::storm::connect;
 /// Longer than any outage in a scenario.
 const LEASE: Duration = Duration::from_secs(60);
 /// How long the new client tries to acquire the lock.
-const TRY: Duration = Duration::from_millis(300);
+const TRY_TIMEOUT: Duration = Duration::from_millis(300);
 const HELD: &str = "keeper/held";
 const IDLE: &str = "keeper/idle";
 
@@ -54,7 +54,7 @@ impl Keeper {
     ///
     /// # Errors
     /// Fails if the service executes a command.
-    pub async fn is_not_served(&mut self, timeout: Duration) -> Checked<()> {
+    pub async fn check_unavailable(&mut self, timeout: Duration) -> Checked<()> {
         let name = self.next_errand();
         match self.client.acquire_timeout(name, Mode::Exclusive, timeout).await {
             Err(AcquireError::Timeout { .. }) => Ok(()),
@@ -72,13 +72,13 @@ impl Keeper {
     ///
     /// # Errors
     /// Fails if the new client acquires the lock, or if the service does not know the holder.
-    pub async fn still_holds(&self, cluster: &Cluster) -> Checked<()> {
+    pub async fn check_still_holds(&self, cluster: &Cluster) -> Checked<()> {
         let fresh = connect(&cluster.endpoints(), "fresh", LEASE).await?;
-        self.refuses(&fresh).await?;
+        self.check_excludes(&fresh).await?;
         Ok(fresh.close().await?)
     }
 
-    async fn refuses(&self, fresh: &LockClient) -> Checked<()> {
+    async fn check_excludes(&self, fresh: &LockClient) -> Checked<()> {
         let entry = fresh.inspect(HELD).await?;
         let session = self.client.session();
         let token = self.held.token();
@@ -88,7 +88,7 @@ impl Keeper {
         if entry.holders.len() != 1 || entry.holders[0].session != session || entry.holders[0].token != token {
             return wrong(format!("{HELD} should be held by session {session} with token {token}: {entry:?}"));
         }
-        match fresh.acquire_timeout(HELD, Mode::Exclusive, TRY).await {
+        match fresh.acquire_timeout(HELD, Mode::Exclusive, TRY_TIMEOUT).await {
             Err(AcquireError::Timeout { .. }) => Ok(()),
             Ok(guard) if self.held.is_valid() => {
                 wrong(format!("{HELD} is held with token {token}, but a new client got it with {}", guard.token()))
@@ -104,7 +104,7 @@ impl Keeper {
     /// Fails if the new client is granted a lock too early, or is not granted one after the release.
     pub async fn hand_over(self, cluster: &Cluster) -> Checked<()> {
         let fresh = connect(&cluster.endpoints(), "fresh", LEASE).await?;
-        self.refuses(&fresh).await?;
+        self.check_excludes(&fresh).await?;
         let Keeper { client, held, idle_token, .. } = self;
         let held_token = held.token().0;
         drop(held);

@@ -15,43 +15,43 @@ const NO_PRIMARY_WITHIN: Duration = Duration::from_secs(1);
 
 /// Scenario 8: no member dies.
 pub(super) async fn no_member_dies(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::stormy(&programs, way, 3).await?;
-    stage.serves_without_interruption().await?;
+    let mut stage = Stage::under_load(&programs, way, 3).await?;
+    stage.check_uninterrupted().await?;
     stage.finish(&view(1, [1])).await
 }
 
 /// Scenario 9: a backup dies.
 pub(super) async fn backup_dies(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::stormy(&programs, way, 3).await?;
+    let mut stage = Stage::under_load(&programs, way, 3).await?;
     stage.stop(3).await?;
-    stage.serves_without_interruption().await?;
+    stage.check_uninterrupted().await?;
     stage.finish(&view(1, [1])).await
 }
 
 /// Scenario 10: a backup dies and comes back.
 pub(super) async fn backup_returns(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::stormy(&programs, way, 3).await?;
+    let mut stage = Stage::under_load(&programs, way, 3).await?;
     stage.stop(3).await?;
     stage.restart(3).await?;
-    stage.agrees(&view(1, [1])).await?;
-    stage.serves_without_interruption().await?;
+    stage.await_view(&view(1, [1])).await?;
+    stage.check_uninterrupted().await?;
     stage.finish(&view(1, [1])).await
 }
 
 /// Scenario 11: the primary dies.
 pub(super) async fn primary_dies(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::stormy(&programs, way, 3).await?;
+    let mut stage = Stage::under_load(&programs, way, 3).await?;
     stage.stop(1).await?;
     let expected = view(2, [2, 3]);
-    stage.agrees(&expected).await?;
-    stage.serves().await?;
+    stage.await_view(&expected).await?;
+    stage.check_available().await?;
     stage.finish(&expected).await
 }
 
 /// Scenario 12: the primary dies after the first acknowledgement. Ops that a majority has stored are not lost, and are
 /// not executed twice if clients resend them.
 pub(super) async fn primary_dies_after_first_ack(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::stormy(&programs, way, 3).await?;
+    let mut stage = Stage::under_load(&programs, way, 3).await?;
     stage.cluster.arm(1, BreakPoint::AfterFirstAck)?;
     stage.cluster.died_at_break_point(&[1]).await?;
     let expected = if way.pause.is_zero() {
@@ -59,35 +59,35 @@ pub(super) async fn primary_dies_after_first_ack(programs: Programs, way: Way) -
         stage.restart(1).await?;
         view(2, [1, 2, 3])
     } else {
-        stage.agrees(&view(2, [2, 3])).await?;
+        stage.await_view(&view(2, [2, 3])).await?;
         stage.restart(1).await?;
         view(2, [2, 3])
     };
-    stage.agrees(&expected).await?;
-    stage.serves().await?;
+    stage.await_view(&expected).await?;
+    stage.check_available().await?;
     stage.finish(&expected).await
 }
 
 /// Scenario 13: a backup dies when an entry is durable but not yet acknowledged.
 pub(super) async fn backup_dies_before_ack(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::stormy(&programs, way, 3).await?;
+    let mut stage = Stage::under_load(&programs, way, 3).await?;
     stage.cluster.arm(3, BreakPoint::BeforeAck)?;
     stage.cluster.died_at_break_point(&[3]).await?;
-    stage.serves().await?;
+    stage.check_available().await?;
     stage.restart(3).await?;
-    stage.serves_without_interruption().await?;
+    stage.check_uninterrupted().await?;
     stage.finish(&view(1, [1])).await
 }
 
 /// Scenario 14, with five members: a backup dies before it acknowledges, then the primary, then
 /// another backup as it enters the next view.
 pub(super) async fn backup_dies_entering(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::stormy(&programs, way, 5).await?;
+    let mut stage = Stage::under_load(&programs, way, 5).await?;
     stage.cluster.arm(5, BreakPoint::BeforeAck)?;
     stage.cluster.died_at_break_point(&[5]).await?;
-    stage.serves_without_interruption().await?;
+    stage.check_uninterrupted().await?;
     stage.restart(5).await?;
-    stage.agrees(&view(1, [1])).await?;
+    stage.await_view(&view(1, [1])).await?;
 
     stage.cluster.arm(4, BreakPoint::OnEnterView)?;
     stage.stop(1).await?;
@@ -96,12 +96,12 @@ pub(super) async fn backup_dies_entering(programs: Programs, way: Way) -> Checke
     // again.
     let named = stage.cluster.primary_of(2).await?;
     let number = if named.is_none_or(|primary| primary == 4) { 3 } else { 2 };
-    let agreed = stage.agrees(&view(number, [2, 3, 5])).await?;
-    stage.serves().await?;
+    let agreed = stage.await_view(&view(number, [2, 3, 5])).await?;
+    stage.check_available().await?;
     stage.restart(1).await?;
     stage.restart(4).await?;
-    stage.agrees(&view(agreed.view, [agreed.primary])).await?;
-    stage.serves().await?;
+    stage.await_view(&view(agreed.view, [agreed.primary])).await?;
+    stage.check_available().await?;
     stage.finish(&view(agreed.view, [agreed.primary])).await
 }
 
@@ -111,7 +111,7 @@ pub(super) async fn next_primary_dies_entering(programs: Programs, way: Way) -> 
     // There is no load before the handover, so all members are equally up to date and the one with the lowest number
     // becomes primary.
     let mut stage = Stage::quiet(&programs, way, 5).await?;
-    stage.serves().await?;
+    stage.check_available().await?;
     stage.cluster.arm(2, BreakPoint::OnEnterView)?;
     stage.cluster.settle(&view(1, [1])).await?;
     stage.cluster.send(1, Blow::Term)?;
@@ -121,21 +121,21 @@ pub(super) async fn next_primary_dies_entering(programs: Programs, way: Way) -> 
         drop(stage.cluster.send(1, Blow::Kill));
     }
     stage.cluster.ended(1).await?;
-    let agreed = stage.agrees(&view(3, [3, 4, 5])).await?;
+    let agreed = stage.await_view(&view(3, [3, 4, 5])).await?;
     let expected = view(3, [agreed.primary]);
-    stage.serves().await?;
-    stage.rise().await?;
+    stage.check_available().await?;
+    stage.start_load().await?;
     stage.restart(1).await?;
     stage.restart(2).await?;
-    stage.agrees(&expected).await?;
-    stage.serves().await?;
+    stage.await_view(&expected).await?;
+    stage.check_available().await?;
     stage.finish(&expected).await
 }
 
 /// Scenario 16: the primary is cut off from the other members during requests, and later
 /// reconnected.
 pub(super) async fn primary_is_cut_off(programs: Programs, way: Way) -> Checked<()> {
-    let mut stage = Stage::stormy(&programs, way, 3).await?;
+    let mut stage = Stage::under_load(&programs, way, 3).await?;
     stage.cluster.arm(1, BreakPoint::Partition)?;
     // From now on, a client that knows only the old primary cannot open a session.
     let lonely = LockClient::builder([stage.cluster.endpoint(1)]).name("lonely").connect_timeout(NO_PRIMARY_WITHIN);
@@ -143,16 +143,16 @@ pub(super) async fn primary_is_cut_off(programs: Programs, way: Way) -> Checked<
         return wrong(format!("a primary without the others opened session {}", client.session()));
     }
     let agreed = stage.cluster.agree_among(&[2, 3], &view(2, [2, 3])).await?;
-    stage.serves().await?;
-    stage.cluster.has_no_primary_among(&[1]).await?;
-    let statuses = stage.cluster.answering().await?;
+    stage.check_available().await?;
+    stage.cluster.await_no_primary_among(&[1]).await?;
+    let statuses = stage.cluster.await_statuses().await?;
     let old = &statuses[&1];
     if old.serving || old.view.as_ref().is_none_or(|view| view.id != 1) {
         return wrong(format!("the isolated member should not serve or know a new view: {old:?}"));
     }
     stage.cluster.clear(1)?;
     let expected = view(2, [agreed.primary]);
-    stage.agrees(&expected).await?;
-    stage.serves().await?;
+    stage.await_view(&expected).await?;
+    stage.check_available().await?;
     stage.finish(&expected).await
 }

@@ -60,10 +60,10 @@ pub async fn run_lock_test(number: u32, settings: &LockTestSettings) -> Checked<
     let often = (settings.rounds, Duration::ZERO);
     match number {
         1 => one_client(&oracle, &clients[0], &name).await?,
-        2 => users(&oracle, &clients, &[0, 1, 2, 3, 4, 5], &name, once).await?,
-        3 => users(&oracle, &clients, &[0, 1, 2, 3, 4, 5], &name, often).await?,
-        4 => users(&oracle, &clients, &[0, 0], &name, often).await?,
-        5 => users(&oracle, &clients, &[0, 0, 0, 0, 0, 1], &name, often).await?,
+        2 => run_users(&oracle, &clients, &[0, 1, 2, 3, 4, 5], &name, once).await?,
+        3 => run_users(&oracle, &clients, &[0, 1, 2, 3, 4, 5], &name, often).await?,
+        4 => run_users(&oracle, &clients, &[0, 0], &name, often).await?,
+        5 => run_users(&oracle, &clients, &[0, 0, 0, 0, 0, 1], &name, often).await?,
         other => return wrong(format!("test {other} does not exist: choose 1 to 5")),
     }
     for client in &clients {
@@ -89,7 +89,7 @@ async fn one_client(oracle: &Oracle, client: &LockClient, name: &str) -> Checked
 }
 
 /// Runs one task for each entry of `users`, on the client with that index.
-async fn users(
+async fn run_users(
     oracle: &Oracle,
     clients: &[LockClient],
     users: &[usize],

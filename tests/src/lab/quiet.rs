@@ -17,7 +17,7 @@ const SILENCE: Duration = Duration::from_millis(100);
 /// Scenario 0: the members start.
 pub(super) async fn members_start(programs: Programs, way: Way) -> Checked<()> {
     let mut stage = Stage::quiet(&programs, way, 3).await?;
-    stage.serves().await?;
+    stage.check_available().await?;
     stage.finish(&view(1, [1])).await
 }
 
@@ -25,8 +25,8 @@ pub(super) async fn members_start(programs: Programs, way: Way) -> Checked<()> {
 pub(super) async fn backup_dies(programs: Programs, way: Way) -> Checked<()> {
     let mut stage = Stage::quiet(&programs, way, 3).await?;
     stage.stop(3).await?;
-    stage.serves().await?;
-    stage.cluster.keeps_view(1).await?;
+    stage.check_available().await?;
+    stage.cluster.check_view_unchanged(1).await?;
     stage.finish(&view(1, [1])).await
 }
 
@@ -35,8 +35,8 @@ pub(super) async fn primary_dies(programs: Programs, way: Way) -> Checked<()> {
     let mut stage = Stage::quiet(&programs, way, 3).await?;
     stage.stop(1).await?;
     let expected = view(2, [2, 3]);
-    stage.agrees(&expected).await?;
-    stage.serves().await?;
+    stage.await_view(&expected).await?;
+    stage.check_available().await?;
     stage.finish(&expected).await
 }
 
@@ -44,10 +44,10 @@ pub(super) async fn primary_dies(programs: Programs, way: Way) -> Checked<()> {
 pub(super) async fn backup_returns(programs: Programs, way: Way) -> Checked<()> {
     let mut stage = Stage::quiet(&programs, way, 3).await?;
     stage.stop(3).await?;
-    stage.serves().await?;
+    stage.check_available().await?;
     stage.restart(3).await?;
-    stage.agrees(&view(1, [1])).await?;
-    stage.cluster.keeps_view(1).await?;
+    stage.await_view(&view(1, [1])).await?;
+    stage.cluster.check_view_unchanged(1).await?;
     stage.finish(&view(1, [1])).await
 }
 
@@ -55,21 +55,21 @@ pub(super) async fn backup_returns(programs: Programs, way: Way) -> Checked<()> 
 pub(super) async fn majority_is_lost_twice(programs: Programs, way: Way) -> Checked<()> {
     let mut stage = Stage::quiet(&programs, way, 3).await?;
     stage.stop(3).await?;
-    stage.serves().await?;
+    stage.check_available().await?;
     stage.stop(2).await?;
     stage.stands_still().await?;
     // The primary has stepped down. It never resumes its view.
     stage.restart(3).await?;
-    stage.agrees(&view(2, [1, 3])).await?;
-    stage.serves().await?;
+    stage.await_view(&view(2, [1, 3])).await?;
+    stage.check_available().await?;
     stage.stop(3).await?;
     stage.stands_still().await?;
     // If member 3 was primary, it may have handed over before it stopped.
-    let now = stage.cluster.answering().await?;
+    let now = stage.cluster.await_statuses().await?;
     let last = now[&1].view.as_ref().map_or(0, |view| view.id);
     stage.restart(2).await?;
-    let agreed = stage.agrees(&view(last + 1, [1, 2])).await?;
-    stage.serves().await?;
+    let agreed = stage.await_view(&view(last + 1, [1, 2])).await?;
+    stage.check_available().await?;
     stage.restart(3).await?;
     stage.finish(&view(agreed.view, [agreed.primary])).await
 }
@@ -97,29 +97,29 @@ pub(super) async fn proposer_dies_after_prepare(programs: Programs, way: Way) ->
         stage.stands_still().await?;
         stage.restart(dead).await?;
     }
-    let agreed = stage.agrees(&view(2, [2, 3])).await?;
-    stage.serves().await?;
+    let agreed = stage.await_view(&view(2, [2, 3])).await?;
+    stage.check_available().await?;
     stage.restart(1).await?;
     stage.finish(&view(2, [agreed.primary])).await
 }
 
 /// Scenario 6: a proposer dies between accept and decide. The accepted value is decided.
 pub(super) async fn proposer_dies_after_accept(programs: Programs, way: Way) -> Checked<()> {
-    voted_value_is_decided(&programs, way, false).await
+    accepted_value_is_decided(&programs, way, false).await
 }
 
 /// Scenario 7: like scenario 6, but all voters restart before a majority is present.
 pub(super) async fn voters_restart_after_accept(programs: Programs, way: Way) -> Checked<()> {
-    voted_value_is_decided(&programs, way, true).await
+    accepted_value_is_decided(&programs, way, true).await
 }
 
 /// Member 1 hands over while member 2 is down, so it proposes member 3, the next of the equally up-to-date members. A
 /// proposal that ignored the accepted value would usually pick member 2.
-async fn voted_value_is_decided(programs: &Programs, way: Way, restart_voters: bool) -> Checked<()> {
+async fn accepted_value_is_decided(programs: &Programs, way: Way, restart_voters: bool) -> Checked<()> {
     let mut stage = Stage::quiet(programs, way, 4).await?;
     stage.stop(2).await?;
     tokio::time::sleep(SILENCE).await;
-    stage.serves().await?;
+    stage.check_available().await?;
     stage.cluster.arm(1, BreakPoint::BetweenAcceptAndDecide)?;
     stage.cluster.settle(&view(1, [1])).await?;
     stage.cluster.send(1, Blow::Term)?;
@@ -131,15 +131,15 @@ async fn voted_value_is_decided(programs: &Programs, way: Way, restart_voters: b
         stage.restart(3).await?;
         stage.restart(4).await?;
         stage.stands_still().await?;
-        let lasts = stage.cluster.answering().await?;
+        let lasts = stage.cluster.await_statuses().await?;
         if lasts.values().any(|status| status.view.as_ref().is_none_or(|view| view.id != 1)) {
             return wrong(format!("two of four members formed a view, or forgot one: {lasts:?}"));
         }
     }
     stage.restart(2).await?;
     let expected = view(2, [3]);
-    stage.agrees(&expected).await?;
-    stage.serves().await?;
+    stage.await_view(&expected).await?;
+    stage.check_available().await?;
     stage.restart(1).await?;
     stage.finish(&expected).await
 }

@@ -57,7 +57,7 @@ impl RawSession {
     }
 
     /// Acquires and keeps `count` locks with maximum-length names.
-    pub(super) async fn take_long_names(&self, count: u64) -> Checked<()> {
+    pub(super) async fn acquire_long_names(&self, count: u64) -> Checked<()> {
         for first in (1..=count).step_by(SUBMISSION_MAX_REQUESTS) {
             let last = count.min(first + SUBMISSION_MAX_REQUESTS as u64 - 1);
             let request = |number: u64| {

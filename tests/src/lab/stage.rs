@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::agreement::{Agreed, Expected, view};
-use super::cluster::{Blow, Cluster, WATCHED};
+use super::cluster::{Blow, Cluster, OBSERVATION_TIME};
 use super::failure::{Checked, disturbed, wrong};
 use super::keeper::Keeper;
 use super::storm::{Storm, StormSettings};
@@ -39,9 +39,9 @@ pub(super) struct Stage {
 }
 
 /// Number of grants between two steps of a scenario.
-const SOME_GRANTS: u64 = 150;
+const GRANTS_PER_STEP: u64 = 150;
 /// Maximum wait for a grant if the primary does not change.
-const NO_INTERRUPTION: Duration = Duration::from_secs(10);
+const GRANT_GAP_MAX: Duration = Duration::from_secs(10);
 
 impl Stage {
     /// A cluster in view 1 with member 1 as primary and all members in sync.
@@ -55,16 +55,16 @@ impl Stage {
     }
 
     /// Like [`Stage::quiet`], with load.
-    pub(super) async fn stormy(programs: &Programs, way: Way, size: u64) -> Checked<Stage> {
+    pub(super) async fn under_load(programs: &Programs, way: Way, size: u64) -> Checked<Stage> {
         let mut stage = Stage::quiet(programs, way, size).await?;
-        stage.rise().await?;
+        stage.start_load().await?;
         Ok(stage)
     }
 
     /// Starts the load.
-    pub(super) async fn rise(&mut self) -> Checked<()> {
+    pub(super) async fn start_load(&mut self) -> Checked<()> {
         let storm = Storm::start(&self.cluster.endpoints(), &StormSettings::default()).await?;
-        storm.progress(SOME_GRANTS).await?;
+        storm.progress(GRANTS_PER_STEP).await?;
         storm.measure_from_now();
         self.storm = Some(storm);
         Ok(())
@@ -82,25 +82,25 @@ impl Stage {
     }
 
     /// Checks that the service commits ops and that clients are granted locks.
-    pub(super) async fn serves(&mut self) -> Checked<()> {
+    pub(super) async fn check_available(&mut self) -> Checked<()> {
         // The load may be running on cached locks, whereas a new lock needs a commit.
         self.keeper.is_served().await?;
         match &self.storm {
-            Some(storm) => storm.progress(SOME_GRANTS).await,
+            Some(storm) => storm.progress(GRANTS_PER_STEP).await,
             None => Ok(()),
         }
     }
 
     /// Checks that the service commits immediately, and that clients were granted locks without interruption.
-    pub(super) async fn serves_without_interruption(&mut self) -> Checked<()> {
+    pub(super) async fn check_uninterrupted(&mut self) -> Checked<()> {
         let asked_at = Instant::now();
         self.keeper.is_served().await?;
         let took = asked_at.elapsed();
         match &self.storm {
-            _ if took > NO_INTERRUPTION => disturbed(format!("a commit took {took:?}")),
+            _ if took > GRANT_GAP_MAX => disturbed(format!("a commit took {took:?}")),
             Some(storm) => {
-                storm.progress(SOME_GRANTS).await?;
-                storm.was_never_without_grants_for(NO_INTERRUPTION)
+                storm.progress(GRANTS_PER_STEP).await?;
+                storm.check_no_gap_longer_than(GRANT_GAP_MAX)
             }
             None => Ok(()),
         }
@@ -110,13 +110,13 @@ impl Stage {
     /// majority.
     pub(super) async fn stands_still(&mut self) -> Checked<()> {
         let Stage { cluster, keeper, .. } = self;
-        let (still, unserved) = tokio::join!(cluster.stands_still(), keeper.is_not_served(WATCHED));
+        let (still, unserved) = tokio::join!(cluster.stands_still(), keeper.check_unavailable(OBSERVATION_TIME));
         still.and(unserved)?;
-        cluster.has_no_primary_among(&cluster.live()).await
+        cluster.await_no_primary_among(&cluster.live()).await
     }
 
     /// Waits until all running members are active in this view. Under load, states are only compared at the end.
-    pub(super) async fn agrees(&self, expected: &Expected) -> Checked<Agreed> {
+    pub(super) async fn await_view(&self, expected: &Expected) -> Checked<Agreed> {
         match &self.storm {
             Some(_) => self.cluster.agree(expected).await,
             None => self.cluster.settle(expected).await,
@@ -128,7 +128,7 @@ impl Stage {
     pub(super) async fn finish(mut self, expected: &Expected) -> Checked<()> {
         if let Some(storm) = self.storm.take() {
             let report = storm.stop().await?;
-            if report.grants < SOME_GRANTS {
+            if report.grants < GRANTS_PER_STEP {
                 return wrong(format!("the load had only {} grants", report.grants));
             }
         }

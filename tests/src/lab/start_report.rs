@@ -99,7 +99,7 @@ impl Return {
     ///
     /// # Errors
     /// Fails if the report is inconsistent with them.
-    pub fn is_sane(&self, remembers: bool, since_start: Duration, executed_before: u64) -> Checked<()> {
+    pub fn check_plausible(&self, remembers: bool, since_start: Duration, executed_before: u64) -> Checked<()> {
         let Return { found, caught_up } = self;
         let in_time = |time: Duration| time > Duration::ZERO && time <= since_start;
         let found_fits = match found {
@@ -196,16 +196,16 @@ mod tests {
     }
 
     #[test]
-    fn a_start_report_has_what_was_found_and_how_the_member_caught_up() {
+    fn a_start_report_says_what_was_found_and_how_the_member_caught_up() {
         assert_eq!(parsed(&[RECOVERED]), None);
         let report = parsed(&[RECOVERED, CAUGHT_UP]).expect("both lines");
         let found = report.found.as_ref().expect("a store");
         assert_eq!((found.outcome.as_str(), found.last_op, found.scanned_bytes), ("Torn", 50, 4096));
         assert_eq!(report.caught_up.first_ack, Some(Duration::from_micros(3250)));
-        report.is_sane(true, Duration::from_millis(20), 57).expect("it fits");
-        assert!(report.is_sane(true, Duration::from_millis(20), 58).is_err(), "it has forgotten op 58");
-        assert!(report.is_sane(true, Duration::from_millis(12), 57).is_err(), "longer than it runs");
-        assert!(report.is_sane(false, Duration::from_millis(20), 57).is_err(), "nothing could be found");
+        report.check_plausible(true, Duration::from_millis(20), 57).expect("it fits");
+        assert!(report.check_plausible(true, Duration::from_millis(20), 58).is_err(), "it has forgotten op 58");
+        assert!(report.check_plausible(true, Duration::from_millis(12), 57).is_err(), "longer than it runs");
+        assert!(report.check_plausible(false, Duration::from_millis(20), 57).is_err(), "nothing could be found");
     }
 
     #[test]
@@ -218,7 +218,7 @@ mod tests {
     fn a_member_without_its_memory_starts_empty_and_copies_everything() {
         let came = CAUGHT_UP.replace("had_op=50", "had_op=0");
         let report = parsed(&[EMPTY, &came]).expect("both lines");
-        report.is_sane(false, Duration::from_secs(1), 57).expect("it fits");
-        assert!(report.is_sane(true, Duration::from_secs(1), 57).is_err(), "its log should have been there");
+        report.check_plausible(false, Duration::from_secs(1), 57).expect("it fits");
+        assert!(report.check_plausible(true, Duration::from_secs(1), 57).is_err(), "its log should have been there");
     }
 }

@@ -95,7 +95,7 @@ impl Storm {
                 let client = client.clone();
                 let shared = Arc::clone(&shared);
                 tasks.spawn(async move {
-                    if let Err(failure) = shared.fight(number, &client, &name).await {
+                    if let Err(failure) = shared.contend(number, &client, &name).await {
                         shared.failure.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(failure);
                         shared.stop.store(true, Ordering::Relaxed);
                     }
@@ -152,7 +152,7 @@ impl Storm {
     ///
     /// # Errors
     /// Fails if a gap was longer.
-    pub fn was_never_without_grants_for(&self, most: Duration) -> Checked<()> {
+    pub fn check_no_gap_longer_than(&self, most: Duration) -> Checked<()> {
         let gap = self.longest_gap();
         if gap > most { disturbed(format!("no lock was granted for {gap:?}, {most:?} is allowed")) } else { Ok(()) }
     }
@@ -180,7 +180,7 @@ impl Storm {
 }
 
 impl Shared {
-    async fn fight(&self, client: u64, locks: &LockClient, name: &str) -> Checked<()> {
+    async fn contend(&self, client: u64, locks: &LockClient, name: &str) -> Checked<()> {
         let mut turn = client;
         while !self.stop.load(Ordering::Relaxed) {
             turn += 1;

@@ -74,7 +74,7 @@ quota = {{ lock-entries = {lock_entries} }}
     }
 
     /// The command-line prefix that passes a client library its certificate. Empty without TLS.
-    pub(crate) fn tls_entrance(&self) -> Vec<String> {
+    pub(crate) fn tls_command_prefix(&self) -> Vec<String> {
         let Some(dir) = self.certificates() else { return Vec::new() };
         let TlsFiles { certificate, key, authority, .. } = files(&dir, CLIENT);
         let paths = [("CERT", certificate), ("KEY", key), ("CA", authority)];

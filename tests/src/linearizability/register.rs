@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::{self, Debug};
 
-use super::search::{Sought, Violation, seek};
+use super::search::{Sought, Violation, find_valid_order};
 
 /// An operation on a register. A register is initially empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,7 +116,7 @@ impl<V: Clone + Ord + Debug> Sought for Operation<V> {
 /// Fails if the history is not linearizable, or if the search gave up. Registers are checked in key order.
 pub fn check<K: Ord + Debug, V: Clone + Ord + Debug>(history: &History<K, V>) -> Result<(), Violation> {
     for (key, operations) in history.registers() {
-        seek(&format!("register {key:?}"), None, operations)?;
+        find_valid_order(&format!("register {key:?}"), None, operations)?;
     }
     Ok(())
 }

@@ -78,7 +78,7 @@ pub(super) trait Sought: fmt::Display {
 }
 
 /// Checks whether the operations of one object have a valid order.
-pub(super) fn seek<O: Sought>(object: &str, start: O::State, operations: &[O]) -> Result<(), Violation> {
+pub(super) fn find_valid_order<O: Sought>(object: &str, start: O::State, operations: &[O]) -> Result<(), Violation> {
     Search::new(start, operations).run(object)
 }
 
@@ -93,12 +93,12 @@ struct Configuration<S> {
     /// The following words, up to the last non-zero one.
     explained: Bits,
     state: S,
-    unseen: Option<Unseen<S>>,
+    unseen: Option<UnobservedEffect<S>>,
 }
 
 /// The last operation has an unknown outcome, so the next one must see its effect.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Unseen<S> {
+struct UnobservedEffect<S> {
     operation: usize,
     state_before: S,
 }
@@ -108,7 +108,7 @@ struct Unseen<S> {
 struct Step<S> {
     operation: usize,
     state_before: S,
-    unseen_before: Option<Unseen<S>>,
+    unseen_before: Option<UnobservedEffect<S>>,
     end_before: usize,
 }
 
@@ -124,7 +124,7 @@ struct Search<'a, O: Sought> {
     /// The unknown operations that have been placed.
     unknown: Bits,
     state: O::State,
-    unseen: Option<Unseen<O::State>>,
+    unseen: Option<UnobservedEffect<O::State>>,
     /// Number of answered operations that have been placed.
     count: usize,
     /// All answered operations below this index are placed.
@@ -174,11 +174,11 @@ impl<'a, O: Sought> Search<'a, O> {
                     from = 0;
                 } else {
                     from = operation + 1;
-                    self.take_back(step);
+                    self.backtrack(step);
                 }
             } else if let Some(step) = path.pop() {
                 from = step.operation + 1;
-                self.take_back(step);
+                self.backtrack(step);
             } else {
                 return Err(self.violation(object));
             }
@@ -204,7 +204,7 @@ impl<'a, O: Sought> Search<'a, O> {
     }
 
     /// Places or removes an operation.
-    fn flip(&mut self, operation: usize) {
+    fn toggle(&mut self, operation: usize) {
         let (bits, place) = match operation.checked_sub(self.answered) {
             None => (&mut self.explained, operation),
             Some(place) => (&mut self.unknown, place),
@@ -249,17 +249,17 @@ impl<'a, O: Sought> Search<'a, O> {
     /// Whether the operation may be placed here. If the previous operation is unknown, this one must depend on its
     /// effect. If the two also commute, only one order is allowed.
     fn sees(&self, operation: usize, state: &O::State) -> bool {
-        let Some(Unseen { operation: unknown, state_before }) = &self.unseen else { return true };
+        let Some(UnobservedEffect { operation: unknown, state_before }) = &self.unseen else { return true };
         let Some(without) = self.operations[operation].execute(state_before) else { return true };
         let exchanged = operation < self.answered || operation < *unknown;
         without != *state && !(exchanged && self.operations[*unknown].execute(&without).as_ref() == Some(state))
     }
 
     fn take(&mut self, operation: usize, state: O::State) -> Step<O::State> {
-        self.flip(operation);
+        self.toggle(operation);
         let state_before = std::mem::replace(&mut self.state, state);
         let is_unknown = operation >= self.answered;
-        let unseen = is_unknown.then(|| Unseen { operation, state_before: state_before.clone() });
+        let unseen = is_unknown.then(|| UnobservedEffect { operation, state_before: state_before.clone() });
         let unseen_before = std::mem::replace(&mut self.unseen, unseen);
         let step = Step { operation, state_before, unseen_before, end_before: self.end };
         if !is_unknown {
@@ -275,8 +275,8 @@ impl<'a, O: Sought> Search<'a, O> {
         step
     }
 
-    fn take_back(&mut self, step: Step<O::State>) {
-        self.flip(step.operation);
+    fn backtrack(&mut self, step: Step<O::State>) {
+        self.toggle(step.operation);
         self.state = step.state_before;
         self.unseen = step.unseen_before;
         self.end = step.end_before;

@@ -54,7 +54,7 @@ pub enum Fact {
 pub(super) fn conflict(one: &Fact, other: &Fact) -> Option<String> {
     use Fact::{Committed, Decided, Entry, Serves};
     match (one, other) {
-        (Decided(one), Decided(other)) => of_views(one, other),
+        (Decided(one), Decided(other)) => view_conflict(one, other),
         (Entry(one), Entry(other)) if one.viewstamp == other.viewstamp && one != other => {
             Some(format!("equal viewstamps must have equal bytes: {one:?} and {other:?}"))
         }
@@ -65,13 +65,13 @@ pub(super) fn conflict(one: &Fact, other: &Fact) -> Option<String> {
                 "only one run of one store may serve a view: {view} by {who:?} run {run}, {other:?} run {other_run}"
             ))
         }
-        (Committed { log, .. }, Committed { log: other, .. }) => parting(log, other)
+        (Committed { log, .. }, Committed { log: other, .. }) => first_divergence(log, other)
             .map(|(one, other)| format!("one of two committed logs must be a prefix of the other: {one} and {other}")),
         (Committed { view, log }, Serves { view: served, who, log: held, .. })
         | (Serves { view: served, who, log: held, .. }, Committed { view, log })
             if view < served =>
         {
-            missing(log, held).map(|gone| {
+            first_missing(log, held).map(|gone| {
                 format!(
                     "the primary must hold everything committed: {gone} of view {view}, view {served} by {}",
                     who.member
@@ -92,7 +92,7 @@ pub(super) fn covers(strong: &Fact, weak: &Fact) -> bool {
     }
 }
 
-fn of_views(one: &View, other: &View) -> Option<String> {
+fn view_conflict(one: &View, other: &View) -> Option<String> {
     if one.number == other.number && one != other {
         return Some(format!("a view number must be decided once: {one:?} and {other:?}"));
     }
@@ -104,12 +104,12 @@ fn of_views(one: &View, other: &View) -> Option<String> {
 }
 
 /// First difference between two logs.
-fn parting(one: &History, other: &History) -> Option<(Viewstamp, Viewstamp)> {
+fn first_divergence(one: &History, other: &History) -> Option<(Viewstamp, Viewstamp)> {
     let pairs = one.viewstamps.iter().flat_map(|mine| other.viewstamps.iter().map(move |theirs| (*mine, *theirs)));
     pairs.into_iter().find(|(mine, theirs)| mine.op == theirs.op && mine != theirs)
 }
 
 /// The first committed viewstamp that is missing from a log.
-fn missing(committed: &History, held: &History) -> Option<Viewstamp> {
+fn first_missing(committed: &History, held: &History) -> Option<Viewstamp> {
     committed.viewstamps.iter().copied().find(|stamp| stamp.op > held.base && !held.viewstamps.contains(stamp))
 }

@@ -38,7 +38,7 @@ impl Rules {
     }
 
     /// Whether a lost store comes back under its old incarnation.
-    pub(super) fn forgets_that_it_forgot(&self) -> bool {
+    pub(super) fn reuses_lost_incarnation(&self) -> bool {
         #[cfg(feature = "mutants")]
         return self.mutant == Some(ViewMutant::Amnesia);
         #[cfg(not(feature = "mutants"))]
@@ -117,7 +117,7 @@ pub(super) enum Rank {
 
 /// Result of a step.
 #[derive(Debug, Default)]
-pub(super) struct Heard {
+pub(super) struct StepResult {
     pub(super) said: Vec<(MemberId, Said)>,
     pub(super) facts: Vec<Fact>,
     pub(super) violation: Option<String>,
@@ -194,7 +194,7 @@ impl Member {
     }
 
     /// Passes an input to the replica.
-    pub(super) fn feed(&mut self, now: Micros, input: Input, heard: &mut Heard) {
+    pub(super) fn feed(&mut self, now: Micros, input: Input, heard: &mut StepResult) {
         self.rules.switch_on_mutant();
         let Some(replica) = &mut self.replica else { return };
         let commit = replica.commit();
@@ -233,7 +233,7 @@ impl Member {
     }
 
     /// Accepts the stop if the member was replaced or removed, and reports it otherwise.
-    fn stop(&mut self, line: &str, heard: &mut Heard) {
+    fn stop(&mut self, line: &str, heard: &mut StepResult) {
         if !line.contains("was replaced") && !line.contains("it was removed") {
             heard.violation.get_or_insert(format!("a member must not stop: {line}"));
         }
@@ -249,7 +249,7 @@ impl Member {
     }
 
     /// Makes the first pending record durable.
-    pub(super) fn write_one(&mut self, heard: &mut Heard) {
+    pub(super) fn write_one(&mut self, heard: &mut StepResult) {
         if self.waiting.is_empty() {
             return;
         }
@@ -260,7 +260,7 @@ impl Member {
     }
 
     /// Makes all pending records durable.
-    pub(super) fn write_all(&mut self, heard: &mut Heard) {
+    pub(super) fn write_all(&mut self, heard: &mut StepResult) {
         while !self.waiting.is_empty() {
             for record in std::mem::take(&mut self.waiting) {
                 self.apply(&record, heard);
@@ -270,7 +270,7 @@ impl Member {
         }
     }
 
-    fn apply(&mut self, record: &Record, heard: &mut Heard) {
+    fn apply(&mut self, record: &Record, heard: &mut StepResult) {
         let image = &mut self.image;
         match record {
             Record::Control(control) => self.set_control(control, heard),
@@ -295,11 +295,11 @@ impl Member {
         }
     }
 
-    fn set_control(&mut self, control: &Control, heard: &mut Heard) {
+    fn set_control(&mut self, control: &Control, heard: &mut StepResult) {
         let old = self.image.control.config.as_ref();
         let new = control.config.as_ref();
         if let (Some(old), Some(new)) = (old, new)
-            && let Some(problem) = goes_back(old, new)
+            && let Some(problem) = retraction(old, new)
         {
             heard.violation.get_or_insert(format!("promise, vote and view must not be taken back: {problem}"));
         }
@@ -312,7 +312,7 @@ impl Member {
     }
 
     /// Sends the messages whose record is durable.
-    fn release(&mut self, heard: &mut Heard) {
+    fn release(&mut self, heard: &mut StepResult) {
         let written = self.written;
         let (go, stay): (Vec<Send>, Vec<Send>) =
             std::mem::take(&mut self.gated).into_iter().partition(|send| send.after <= written);
@@ -321,7 +321,7 @@ impl Member {
         let cluster = replica.control().cluster();
         for Send { to, message, .. } in go {
             if self.rules.is_strict
-                && let Some(problem) = self.untrue(&message)
+                && let Some(problem) = self.unsupported_claim(&message)
             {
                 heard.violation.get_or_insert(format!("a member must report only durable data: {problem}"));
             }
@@ -333,7 +333,7 @@ impl Member {
     }
 
     /// Describes any claim in the message that the medium does not back up.
-    fn untrue(&self, message: &Message) -> Option<String> {
+    fn unsupported_claim(&self, message: &Message) -> Option<String> {
         let config = self.image.control.config.as_ref();
         let entered = config.map_or(0, |config| config.last.number);
         let holds = |stamp: Viewstamp| {
@@ -390,7 +390,7 @@ impl Member {
     }
 
     /// Applies these rules from now on.
-    pub(super) fn take_rules(&mut self, rules: Rules) {
+    pub(super) fn set_rules(&mut self, rules: Rules) {
         self.rules = rules;
     }
 
@@ -428,7 +428,7 @@ impl Member {
 }
 
 /// Describes anything in the old control record that the new one retracts.
-fn goes_back(old: &paxos::Durable<View>, new: &paxos::Durable<View>) -> Option<&'static str> {
+fn retraction(old: &paxos::Durable<View>, new: &paxos::Durable<View>) -> Option<&'static str> {
     let ballot = |vote: &Option<paxos::Vote<View>>| vote.as_ref().map(|vote| vote.ballot);
     if new.last.number != old.last.number {
         return (new.last.number < old.last.number).then_some("an older view");

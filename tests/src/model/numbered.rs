@@ -6,17 +6,17 @@ use std::collections::HashMap;
 use std::fmt::Debug;
 use std::hash::{BuildHasherDefault, DefaultHasher, Hasher};
 
-pub(super) type Fast<K, V> = HashMap<K, V, BuildHasherDefault<Mix>>;
+pub(super) type FastMap<K, V> = HashMap<K, V, BuildHasherDefault<Mix>>;
 
 /// Observed values, keyed by the digest of their text.
 pub(super) struct Numbered<T> {
-    by_digest: Fast<u128, u32>,
+    by_digest: FastMap<u128, u32>,
     pub(super) things: Vec<T>,
 }
 
 impl<T: Debug> Numbered<T> {
     pub(super) fn new() -> Self {
-        Numbered { by_digest: Fast::default(), things: Vec::new() }
+        Numbered { by_digest: FastMap::default(), things: Vec::new() }
     }
 
     pub(super) fn number(&mut self, thing: T) -> u32 {

@@ -134,7 +134,7 @@ const CRASHES: usize = 0;
 const LOSSES: usize = 1;
 const HOLDS: usize = 2;
 
-type Brought = Effects<Said, Decided>;
+type StepEffects = Effects<Said, Decided>;
 
 impl PaxosModel {
     fn first_plan(&self) -> Plan {
@@ -144,12 +144,12 @@ impl PaxosModel {
 
     /// Carries out a node's output. If it contains a write, its messages and facts follow that
     /// write.
-    fn carry_out(&self, host: &mut Host, mut asked: Asked<Plan>, held: bool, out: &mut Brought) {
+    fn carry_out(&self, host: &mut Host, mut asked: Asked<Plan>, held: bool, out: &mut StepEffects) {
         if let Some(mutant) = self.bounds.mutant {
             mutant.corrupt(&mut asked);
         }
         if !asked.persist {
-            return self.let_go(host, asked, out);
+            return self.release_output(host, asked, out);
         }
         let was_free = host.waiting.is_empty();
         let write = (host.node.durable().clone(), asked);
@@ -167,25 +167,25 @@ impl PaxosModel {
         }
     }
 
-    fn write(&self, host: &mut Host, out: &mut Brought) {
+    fn write(&self, host: &mut Host, out: &mut StepEffects) {
         let (mut record, asked) = host.waiting.remove(0);
         if self.bounds.mutant == Some(PaxosMutant::ForgetsPromise) && record.vote.is_some() {
             record.promised = None;
         }
         if self.bounds.is_strict {
-            out.violation = out.violation.take().or_else(|| goes_back(&host.disk, &record));
+            out.violation = out.violation.take().or_else(|| retraction(&host.disk, &record));
         }
         host.disk = record;
-        self.let_go(host, asked, out);
+        self.release_output(host, asked, out);
     }
 
-    fn let_go(&self, host: &Host, asked: Asked<Plan>, out: &mut Brought) {
+    fn release_output(&self, host: &Host, asked: Asked<Plan>, out: &mut StepEffects) {
         for plan in asked.decided {
             out.items.push(Item::Fact(Decided { plan }));
         }
         for (to, message) in asked.send {
             if self.bounds.is_strict {
-                out.violation = out.violation.take().or_else(|| untrue(&host.disk, &message));
+                out.violation = out.violation.take().or_else(|| unsupported_claim(&host.disk, &message));
             }
             let beyond = message.place().is_some_and(|(instance, _, ballot)| {
                 instance > self.bounds.instances + 1 || ballot.round > self.bounds.rounds
@@ -200,7 +200,7 @@ impl PaxosModel {
         host.node = Node::new(host.who.node, host.who.incarnation, host.disk.clone());
     }
 
-    fn propose(&self, host: &mut Host, relists: Option<NodeId>, held: bool, out: &mut Brought) {
+    fn propose(&self, host: &mut Host, relists: Option<NodeId>, held: bool, out: &mut StepEffects) {
         let last = host.node.last();
         // After its attempt in round 0, a node proposes a different value.
         let has_tried = host.node.durable().proposal.as_ref().is_some_and(|own| own.ballot.round == 0);
@@ -225,7 +225,7 @@ fn incarnation(node: NodeId, life: u128) -> u128 {
 }
 
 /// Describes anything in the previous record that a new one retracts.
-fn goes_back(old: &Durable<Plan>, new: &Durable<Plan>) -> Option<String> {
+fn retraction(old: &Durable<Plan>, new: &Durable<Plan>) -> Option<String> {
     if new.last.number < old.last.number || (new.last.number == old.last.number && new.last != old.last) {
         return Some("a decree is taken back".to_owned());
     }
@@ -241,7 +241,7 @@ fn goes_back(old: &Durable<Plan>, new: &Durable<Plan>) -> Option<String> {
 }
 
 /// Describes any claim in the message that the medium does not back up.
-fn untrue(disk: &Durable<Plan>, message: &Message<Plan>) -> Option<String> {
+fn unsupported_claim(disk: &Durable<Plan>, message: &Message<Plan>) -> Option<String> {
     let (instance, _, ballot) = message.place()?;
     let finished = disk.last.number >= instance;
     let vote = disk.vote.as_ref().map(|vote| vote.ballot);
@@ -310,8 +310,8 @@ impl Protocol for PaxosModel {
         self.bounds.holds > 0 || !host.waiting.is_empty()
     }
 
-    fn run(&self, hosts: &mut [Host], what: Event<'_, Said, Act>, held: bool) -> Brought {
-        let mut out = Brought::default();
+    fn run(&self, hosts: &mut [Host], what: Event<'_, Said, Act>, held: bool) -> StepEffects {
+        let mut out = StepEffects::default();
         let Some(host) = hosts.first_mut() else { return out };
         let held = held || !host.waiting.is_empty();
         match what {

@@ -66,8 +66,8 @@ pub fn check_quorums(first: usize, most: usize, without: Without) -> Found {
     let mut frontier = VecDeque::from([start]);
     let mut successions = 0;
     while let Some(row) = frontier.pop_front() {
-        let mut next = further(&row, without);
-        let followers = followers(&row, most, without);
+        let mut next = next_rows(&row, without);
+        let followers = next_views(&row, most, without);
         successions += followers.len() as u64;
         next.extend(followers);
         for next in next {
@@ -77,7 +77,7 @@ pub fn check_quorums(first: usize, most: usize, without: Without) -> Found {
             }
             ways.insert(name.clone(), Some(format!("{row:?}")));
             if next.stage == Stage::Decided && !every_quorum_holds(&next) {
-                return Found { rows: ways.len(), successions, violation: Some(way_to(&ways, name)) };
+                return Found { rows: ways.len(), successions, violation: Some(path_to(&ways, name)) };
             }
             frontier.push_back(next);
         }
@@ -85,7 +85,7 @@ pub fn check_quorums(first: usize, most: usize, without: Without) -> Found {
     Found { rows: ways.len(), successions, violation: None }
 }
 
-fn way_to(ways: &BTreeMap<String, Option<String>>, last: String) -> Vec<String> {
+fn path_to(ways: &BTreeMap<String, Option<String>>, last: String) -> Vec<String> {
     let mut way = vec![last];
     while let Some(Some(before)) = way.last().and_then(|name| ways.get(name)) {
         way.push(before.clone());
@@ -95,7 +95,7 @@ fn way_to(ways: &BTreeMap<String, Option<String>>, last: String) -> Vec<String> 
 }
 
 /// All possible rows of the same view after its next step.
-fn further(row: &Row, without: Without) -> Vec<Row> {
+fn next_rows(row: &Row, without: Without) -> Vec<Row> {
     match row.stage {
         // The log is chosen from q reports, at least one of which contains the entry.
         Stage::Decided => vec![Row { stage: Stage::Begun, ..row.clone() }],
@@ -119,7 +119,7 @@ fn further(row: &Row, without: Without) -> Vec<Row> {
 }
 
 /// Every view that may follow.
-fn followers(row: &Row, most: usize, without: Without) -> Vec<Row> {
+fn next_views(row: &Row, most: usize, without: Without) -> Vec<Row> {
     let mut found = Vec::new();
     let previous = view_of(&row.holders);
     let may_promote = row.stage != Stage::Decided || without == Without::BarrierHeld;

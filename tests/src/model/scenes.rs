@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use rsm::{Change, Input, Kind, MemberId, Message, Micros, Settings};
 
 use super::facts::Fact;
-use super::member::{Heard, Member, NOW, Rank, Rules, Said};
+use super::member::{Member, NOW, Rank, Rules, Said, StepResult};
 use super::protocol::Item;
 use super::views::incarnation;
 
@@ -48,7 +48,7 @@ struct Table {
     members: Vec<Member>,
     now: Micros,
     flight: VecDeque<(MemberId, Said)>,
-    heard: Heard,
+    heard: StepResult,
     /// Selects the messages that are held back instead of being delivered.
     keeps: fn(MemberId, &Message) -> bool,
     kept: Vec<(MemberId, Said)>,
@@ -64,7 +64,7 @@ pub(super) fn begin(scene: Scene, settings: &Settings, rules: Rules) -> (Vec<Mem
         members,
         now: NOW,
         flight: VecDeque::new(),
-        heard: Heard::default(),
+        heard: StepResult::default(),
         keeps: |_, _| false,
         kept: Vec::new(),
     };
@@ -157,7 +157,7 @@ impl Table {
         assert_eq!(self.heard.violation, None, "the scene is set by sound members");
         for member in &mut self.members {
             member.settle();
-            member.take_rules(rules);
+            member.set_rules(rules);
             assert!(member.rank != Rank::Gone && member.waiting.is_empty(), "everybody is there");
         }
         let may_matter = |said: &Said| {

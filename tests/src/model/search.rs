@@ -29,7 +29,7 @@ use std::collections::{HashSet, VecDeque};
 use std::hash::BuildHasherDefault;
 use std::time::Instant;
 
-use super::numbered::{Fast, Mix, Numbered, mix};
+use super::numbered::{FastMap, Mix, Numbered, mix};
 use super::protocol::{Event, Item, Protocol, Spent};
 
 /// Limits of the search.
@@ -63,7 +63,7 @@ pub struct Report {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum What<S> {
+enum ActionKind<S> {
     Deliver(u32),
     Own(S),
 }
@@ -73,7 +73,7 @@ struct Action<S> {
     actor: u8,
     is_held: bool,
     helpers: u16,
-    what: What<S>,
+    what: ActionKind<S>,
 }
 
 #[derive(Clone)]
@@ -94,7 +94,7 @@ struct Step {
 }
 
 /// An action with the numbers of the local states that it starts from.
-type Stroke<S> = (Action<S>, Box<[u32]>);
+type LocalAction<S> = (Action<S>, Box<[u32]>);
 
 /// A search in progress.
 struct Search<'a, P: Protocol> {
@@ -102,8 +102,8 @@ struct Search<'a, P: Protocol> {
     limits: Spent,
     locals: Numbered<P::Local>,
     items: Numbered<Item<P::Message, P::Fact>>,
-    deliveries: Fast<(u32, u32, bool), Option<u32>>,
-    strokes: Fast<Stroke<P::Stimulus>, Option<u32>>,
+    deliveries: FastMap<(u32, u32, bool), Option<u32>>,
+    strokes: FastMap<LocalAction<P::Stimulus>, Option<u32>>,
     steps: Vec<Step>,
     /// How each state was first reached.
     ways: Vec<(u32, Option<Action<P::Stimulus>>)>,
@@ -119,8 +119,8 @@ pub fn explore<P: Protocol>(protocol: &P, bounds: Bounds) -> Report {
         limits: protocol.limits(),
         locals: Numbered::new(),
         items: Numbered::new(),
-        deliveries: Fast::default(),
-        strokes: Fast::default(),
+        deliveries: FastMap::default(),
+        strokes: FastMap::default(),
         steps: Vec::new(),
         ways: Vec::new(),
         visited: HashSet::default(),
@@ -160,7 +160,7 @@ pub fn explore<P: Protocol>(protocol: &P, bounds: Bounds) -> Report {
 }
 
 /// A violated rule, with the state and step that violated it.
-type Broken<S> = (String, (u32, Action<S>));
+type Counterexample<S> = (String, (u32, Action<S>));
 
 impl<P: Protocol> Search<'_, P> {
     fn first_state(&mut self) -> State {
@@ -176,7 +176,7 @@ impl<P: Protocol> Search<'_, P> {
     }
 
     /// Runs all steps from a state and appends the new states to the frontier.
-    fn expand(&mut self, state: &State, frontier: &mut VecDeque<State>) -> Option<Broken<P::Stimulus>> {
+    fn expand(&mut self, state: &State, frontier: &mut VecDeque<State>) -> Option<Counterexample<P::Stimulus>> {
         for action in self.actions(state) {
             let Some(step) = self.step(state, action) else { continue };
             let mut next = state.clone();
@@ -195,7 +195,7 @@ impl<P: Protocol> Search<'_, P> {
             for (member, local) in members_of(action).zip(&self.steps[step].locals) {
                 next.locals[member] = *local;
             }
-            let news = self.stir(&mut next, step);
+            let news = self.apply_effects(&mut next, step);
             if !self.visited.insert(key(&next)) {
                 continue;
             }
@@ -224,11 +224,11 @@ impl<P: Protocol> Search<'_, P> {
             choices.clear();
             self.protocol.stimuli(actor, local, &state.spent, &mut choices);
             for choice in &choices {
-                push(choice.helpers, What::Own(choice.stimulus));
+                push(choice.helpers, ActionKind::Own(choice.stimulus));
             }
             for item in &state.soup {
                 if matches!(self.items.things[*item as usize], Item::Message { to, .. } if to == actor) {
-                    push(0, What::Deliver(*item));
+                    push(0, ActionKind::Deliver(*item));
                 }
             }
         }
@@ -237,7 +237,7 @@ impl<P: Protocol> Search<'_, P> {
 
     /// Number of the step, or `None` if it changes nothing or exceeds the bounds.
     fn step(&mut self, state: &State, action: Action<P::Stimulus>) -> Option<usize> {
-        let step = if let What::Deliver(item) = action.what {
+        let step = if let ActionKind::Deliver(item) = action.what {
             let key = (state.locals[action.actor as usize], item, action.is_held);
             match self.deliveries.get(&key) {
                 Some(known) => *known,
@@ -266,8 +266,8 @@ impl<P: Protocol> Search<'_, P> {
         let mut locals: Vec<P::Local> =
             before.iter().map(|number| self.locals.things[*number as usize].clone()).collect();
         let event = match action.what {
-            What::Own(stimulus) => Event::Own(stimulus),
-            What::Deliver(item) => match &self.items.things[item as usize] {
+            ActionKind::Own(stimulus) => Event::Own(stimulus),
+            ActionKind::Deliver(item) => match &self.items.things[item as usize] {
                 Item::Message { message, .. } => Event::Message(message),
                 Item::Fact(_) => return None,
             },
@@ -288,14 +288,14 @@ impl<P: Protocol> Search<'_, P> {
     }
 
     /// Adds a step's messages and facts, and removes those that no longer matter. Returns whether there is a new fact.
-    fn stir(&self, next: &mut State, step: usize) -> bool {
+    fn apply_effects(&self, next: &mut State, step: usize) -> bool {
         let mut soup: Vec<u32> = Vec::with_capacity(next.soup.len() + self.steps[step].items.len());
-        soup.extend(next.soup.iter().filter(|item| self.lives(next, **item)));
+        soup.extend(next.soup.iter().filter(|item| self.is_relevant(next, **item)));
         let mut news = false;
         for item in &self.steps[step].items {
             if let Err(_absent) = soup.binary_search(item)
-                && self.lives(next, *item)
-                && self.keep_if_news(&mut soup, *item)
+                && self.is_relevant(next, *item)
+                && self.keep_if_new(&mut soup, *item)
             {
                 news |= matches!(self.items.things[*item as usize], Item::Fact(_));
                 soup.insert(soup.partition_point(|other| other < item), *item);
@@ -305,7 +305,7 @@ impl<P: Protocol> Search<'_, P> {
         news
     }
 
-    fn lives(&self, next: &State, item: u32) -> bool {
+    fn is_relevant(&self, next: &State, item: u32) -> bool {
         match &self.items.things[item as usize] {
             Item::Fact(_) => true,
             Item::Message { to, message } => {
@@ -315,7 +315,7 @@ impl<P: Protocol> Search<'_, P> {
     }
 
     /// Returns whether a message or fact adds new information, and if so, removes the facts that it implies.
-    fn keep_if_news(&self, soup: &mut Vec<u32>, item: u32) -> bool {
+    fn keep_if_new(&self, soup: &mut Vec<u32>, item: u32) -> bool {
         let Item::Fact(new) = &self.items.things[item as usize] else { return true };
         let known = |item: &u32| match &self.items.things[*item as usize] {
             Item::Fact(fact) => Some(fact),
@@ -357,8 +357,8 @@ impl<P: Protocol> Search<'_, P> {
                 locals[member] = *local;
             }
             let what = match action.what {
-                What::Own(stimulus) => format!("{stimulus:?}"),
-                What::Deliver(item) => match &self.items.things[item as usize] {
+                ActionKind::Own(stimulus) => format!("{stimulus:?}"),
+                ActionKind::Deliver(item) => match &self.items.things[item as usize] {
                     Item::Message { message, .. } => format!("takes {message:?}"),
                     Item::Fact(fact) => format!("{fact:?}"),
                 },

@@ -19,24 +19,24 @@ use std::collections::VecDeque;
 use rsm::{Change, Identity, Incarnation, Input, MemberId, Message, Micros, Settings};
 
 use super::facts::{Fact, conflict, covers};
-use super::member::{Heard, Member, NOW, Rank, Rules, Said};
+use super::member::{Member, NOW, Rank, Rules, Said, StepResult};
 use super::protocol::{Choice, Effects, Event, Item, Protocol, Spent};
 use super::scenes::{Scene, begin};
 
 /// Time in µs after which the short timers fire (heartbeat, retransmission, report), but nobody is suspected yet.
-const BEAT: Micros = 100_000;
+const SHORT_TIMERS: Micros = 100_000;
 /// Time in µs after which only heartbeats are due. A primary's retransmissions add nothing to the
 /// messages in flight.
 const HEARTBEAT: Micros = 60_000;
 /// Time in µs after which a silent primary is suspected.
-const SILENT: Micros = 300_000;
+const SUSPICION_TIMEOUT: Micros = 300_000;
 /// Time in µs after which a candidate may propose a view. The candidate interprets this gap between its ticks as a
 /// pause, and raises its election timeout to 1.5 times the gap, which must stay below `SILENT + TURN`.
-const TURN: Micros = 500_000;
+const PROPOSAL_DELAY: Micros = 500_000;
 /// Time in µs after which all timers fire.
-const LONG: Micros = 60_000_000;
+const ALL_TIMERS: Micros = 60_000_000;
 /// Maximum number of incarnations of one slot.
-const LIVES: u128 = 16;
+const INCARNATIONS_MAX: u128 = 16;
 
 /// Exchanges that are combined into one step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -110,7 +110,7 @@ const COMMANDS: usize = 0;
 const CRASHES: usize = 1;
 const LOSSES: usize = 2;
 const HOLDS: usize = 3;
-const LONGS: usize = 4;
+const LONG_TIMEOUTS: usize = 4;
 const HAND_OVERS: usize = 5;
 const REMOVALS: usize = 6;
 const REPLACEMENTS: usize = 7;
@@ -150,7 +150,7 @@ pub struct ViewModel {
     first: (Vec<Member>, Vec<Item<Said, Fact>>),
 }
 
-type Brought = Effects<Said, Fact>;
+type StepEffects = Effects<Said, Fact>;
 
 impl ViewModel {
     /// Creates the model and its initial state.
@@ -166,8 +166,8 @@ impl ViewModel {
         members: &mut [Member],
         what: Event<'_, Said, Act>,
         held: bool,
-        heard: &mut Heard,
-        out: &mut Brought,
+        heard: &mut StepResult,
+        out: &mut StepEffects,
     ) {
         match what {
             Event::Message(said) => {
@@ -175,24 +175,24 @@ impl ViewModel {
                 // The primary only lists a new store after more than one request, and once some time has passed since
                 // it last heard from the previous store.
                 for _ in 0..if is_join { 2 } else { 1 } {
-                    let now = if is_join { NOW + LONG } else { NOW };
+                    let now = if is_join { NOW + ALL_TIMERS } else { NOW };
                     members[0].feed(now, input(said), heard);
                 }
             }
             Event::Own(Act::Beat | Act::Change) => {
                 let is_primary = matches!(members[0].rank, Rank::Primary { .. });
-                members[0].feed(NOW + if is_primary { HEARTBEAT } else { BEAT }, Input::Tick, heard);
+                members[0].feed(NOW + if is_primary { HEARTBEAT } else { SHORT_TIMERS }, Input::Tick, heard);
             }
             Event::Own(Act::Long) => {
-                out.cost[LONGS] = 1;
-                members[0].feed(NOW + LONG, Input::Tick, heard);
+                out.cost[LONG_TIMEOUTS] = 1;
+                members[0].feed(NOW + ALL_TIMERS, Input::Tick, heard);
             }
             Event::Own(Act::Stand) => {
                 for helper in &mut members[1..] {
-                    helper.feed(NOW + SILENT, Input::Tick, heard);
+                    helper.feed(NOW + SUSPICION_TIMEOUT, Input::Tick, heard);
                 }
-                members[0].feed(NOW + SILENT, Input::Tick, heard);
-                members[0].feed(NOW + SILENT + TURN, Input::Tick, heard);
+                members[0].feed(NOW + SUSPICION_TIMEOUT, Input::Tick, heard);
+                members[0].feed(NOW + SUSPICION_TIMEOUT + PROPOSAL_DELAY, Input::Tick, heard);
             }
             Event::Own(Act::HandOver) => {
                 out.cost[HAND_OVERS] = 1;
@@ -227,23 +227,30 @@ impl ViewModel {
         }
     }
 
-    fn lose_store(&self, member: &mut Member, heard: &mut Heard) {
-        let life = (member.identity.incarnation.0 >> 96) % LIVES;
-        let life = if self.bounds.rules.forgets_that_it_forgot() { life } else { life + 1 };
+    fn lose_store(&self, member: &mut Member, heard: &mut StepResult) {
+        let life = (member.identity.incarnation.0 >> 96) % INCARNATIONS_MAX;
+        let life = if self.bounds.rules.reuses_lost_incarnation() { life } else { life + 1 };
         let identity = incarnation(member.identity.member, life);
         member.lose_store(identity, &self.settings);
-        member.feed(NOW + BEAT, Input::Tick, heard);
+        member.feed(NOW + SHORT_TIMERS, Input::Tick, heard);
     }
 
     /// Delivers messages between the members of a combined step until none are left. Other messages stay in flight.
-    fn exchange(&self, members: &mut [Member], is_join: bool, held: bool, heard: &mut Heard, out: &mut Brought) {
+    fn exchange(
+        &self,
+        members: &mut [Member],
+        is_join: bool,
+        held: bool,
+        heard: &mut StepResult,
+        out: &mut StepEffects,
+    ) {
         let mut queue: VecDeque<(MemberId, Said)> = heard.said.drain(..).collect();
         while let Some((to, said)) = queue.pop_front() {
             let here = members.iter().position(|member| member.identity.member == to);
             if let Some(here) = here
-                && self.is_within_stroke(&said.message, is_join)
+                && self.is_within_combined_step(&said.message, is_join)
             {
-                members[here].feed(NOW + SILENT, input(&said), heard);
+                members[here].feed(NOW + SUSPICION_TIMEOUT, input(&said), heard);
                 // Only records after the decision may be delayed, because there is no decision without the earlier
                 // ones.
                 if !(held && here == 0 && members[0].has_entered()) {
@@ -252,7 +259,7 @@ impl ViewModel {
                 queue.extend(heard.said.drain(..));
             }
             if !self.is_lost(&said.message) {
-                out.is_beyond |= self.is_beyond(&said.message);
+                out.is_beyond |= self.exceeds_bounds(&said.message);
                 let to = to.0 as usize - 1;
                 if to < self.first.0.len() {
                     out.items.push(Item::Message { to, message: said });
@@ -261,7 +268,7 @@ impl ViewModel {
         }
     }
 
-    fn is_within_stroke(&self, message: &Message, is_join: bool) -> bool {
+    fn is_within_combined_step(&self, message: &Message, is_join: bool) -> bool {
         use paxos::Message::{Accept, Accepted, Decided, Prepare, Promise};
         match message {
             Message::PreVote { .. } | Message::PreVoteAnswer { .. } => true,
@@ -294,7 +301,7 @@ impl ViewModel {
         }
     }
 
-    fn is_beyond(&self, message: &Message) -> bool {
+    fn exceeds_bounds(&self, message: &Message) -> bool {
         let Message::Paxos(message) = message else { return false };
         message
             .place()
@@ -302,7 +309,7 @@ impl ViewModel {
     }
 
     /// Whether a combined step reached its goal. If not, it is dropped, because its parts are also explored separately.
-    fn came_to_something(&self, what: Option<Act>, before: u64, members: &[Member], has_proposed: bool) -> bool {
+    fn reached_goal(&self, what: Option<Act>, before: u64, members: &[Member], has_proposed: bool) -> bool {
         let elects = self.bounds.grain >= Grain::Election;
         match what {
             Some(Act::Stand | Act::HandOver | Act::Change | Act::Remove(_) | Act::Replace(_)) if elects => {
@@ -321,7 +328,7 @@ fn input(said: &Said) -> Input {
 /// The identity of a member's store after it has been lost `life` times. Both numbers go in the leading bits of the
 /// incarnation, because those are all that `Debug` shows.
 pub(super) fn incarnation(member: MemberId, life: u128) -> Identity {
-    Identity { member, incarnation: Incarnation((u128::from(member.0) * LIVES + life) << 96) }
+    Identity { member, incarnation: Incarnation((u128::from(member.0) * INCARNATIONS_MAX + life) << 96) }
 }
 
 /// All sets of `count` members that exclude this one, as bit sets.
@@ -346,7 +353,7 @@ impl Protocol for ViewModel {
         limits[CRASHES] = bounds.crashes;
         limits[LOSSES] = bounds.losses;
         limits[HOLDS] = bounds.holds;
-        limits[LONGS] = bounds.longs;
+        limits[LONG_TIMEOUTS] = bounds.longs;
         limits[HAND_OVERS] = bounds.hand_overs;
         limits[REMOVALS] = bounds.removals;
         limits[REPLACEMENTS] = bounds.replacements;
@@ -401,7 +408,7 @@ impl Protocol for ViewModel {
             }
             _ => {}
         }
-        if spent[LONGS] < bounds.longs {
+        if spent[LONG_TIMEOUTS] < bounds.longs {
             offer(Act::Long, 0);
         }
         if spent[COMMANDS] < bounds.commands && member.rank == (Rank::Primary { is_serving: true }) {
@@ -425,9 +432,9 @@ impl Protocol for ViewModel {
             && member.rank != Rank::Gone
     }
 
-    fn run(&self, members: &mut [Member], what: Event<'_, Said, Act>, held: bool) -> Brought {
-        let mut out = Brought::default();
-        let mut heard = Heard::default();
+    fn run(&self, members: &mut [Member], what: Event<'_, Said, Act>, held: bool) -> StepEffects {
+        let mut out = StepEffects::default();
+        let mut heard = StepResult::default();
         let before = members[0].view;
         let was_waiting = !members[0].waiting.is_empty();
         let act = match &what {
@@ -448,7 +455,7 @@ impl Protocol for ViewModel {
         let is_join = act == Some(Act::LoseStore);
         self.exchange(members, is_join, held, &mut heard, &mut out);
         if is_join {
-            members[0].feed(NOW + BEAT, Input::Tick, &mut heard);
+            members[0].feed(NOW + SHORT_TIMERS, Input::Tick, &mut heard);
             self.exchange(members, false, false, &mut heard, &mut out);
         }
         for member in members.iter_mut() {
@@ -460,7 +467,7 @@ impl Protocol for ViewModel {
         } else if held {
             out.is_beyond = true; // no write was delayed, so this is the same step as without a delay
         }
-        out.is_beyond |= !self.came_to_something(act, before, members, has_proposed);
+        out.is_beyond |= !self.reached_goal(act, before, members, has_proposed);
         out.items.extend(heard.facts.into_iter().map(Item::Fact));
         out.violation = heard.violation;
         out

@@ -111,7 +111,7 @@ impl World {
     }
 
     /// Reads each new member list, because a change may have taken effect even though its answer was lost.
-    pub(crate) fn look_at_list(&mut self) {
+    pub(crate) fn check_member_list(&mut self) {
         let number = self.invariants.last_view().map_or(0, |view| view.number);
         if self.changes.under_way.is_some_and(|(_, until)| self.now >= until)
             && number > *self.changes.unknown_in.get_or_insert(number)
@@ -137,20 +137,20 @@ impl World {
 
     /// Whether the member was removed or its slot belongs to another store. Its core then reports
     /// this and stops.
-    pub(crate) fn is_dismissed(&self, index: usize) -> bool {
+    pub(crate) fn is_removed(&self, index: usize) -> bool {
         let identity = self.members[index].store.identity;
         let listed = |view: &rsm::View| view.lists(identity.member, identity.incarnation);
         self.invariants.was_ever_listed(identity) && !self.invariants.last_view().is_some_and(listed)
     }
 
     /// Stops a removed member's process and empties its store.
-    pub(crate) fn dismiss(&mut self, index: usize) -> super::invariants::Check {
+    pub(crate) fn stop_removed_member(&mut self, index: usize) -> super::invariants::Check {
         let member = &self.members[index];
         let knows = member.known_view().map_or(0, |view| view.number);
-        self.invariants.is_not_needed(member.store.identity, knows)?;
+        self.invariants.check_safe_to_stop(member.store.identity, knows)?;
         self.invariants.counters.hit("members that learned of their removal");
         self.members[index].process = None;
-        self.count_and_tell(index);
+        self.count_and_notify_death(index);
         self.empty_store(index);
         self.start_later(index);
         Ok(())

@@ -10,7 +10,7 @@ use super::dice::Dice;
 /// Superblocks, flush proofs and control slots lie below this offset, and the log buffer lies above it.
 const RING_BEGIN: usize = 0x1_8000;
 /// Offsets of the flush proofs.
-const MARKS: [usize; 2] = [0x2000, 0x3000];
+const FLUSH_PROOF_OFFSETS: [usize; 2] = [0x2000, 0x3000];
 /// Number of attempts to find a place that holds data.
 const TRIES: usize = 32;
 const LINE: usize = 64;
@@ -54,9 +54,9 @@ pub(crate) fn damage(disk: &SimDisk, dice: &mut Dice) -> Places {
 }
 
 /// Flips a bit in both flush proofs, and in the last frame of a log that has not wrapped around yet.
-pub(crate) fn last_frame_and_marks(disk: &SimDisk) -> Places {
+pub(crate) fn damage_last_frame_and_proofs(disk: &SimDisk) -> Places {
     let last = disk.visible()[0].iter().rposition(|byte| *byte != 0);
-    let places: Vec<_> = MARKS.into_iter().chain(last).map(|at| (Kind::Flip, 0, at)).collect();
+    let places: Vec<_> = FLUSH_PROOF_OFFSETS.into_iter().chain(last).map(|at| (Kind::Flip, 0, at)).collect();
     for &(_, which, at) in &places {
         disk.damage(which, at..at + 1, |bytes| bytes[0] ^= 1);
     }

@@ -22,8 +22,8 @@ impl World {
         self.trace
             .note(self.now, [5, fault as u64, index as u64], || format!("FAULT {fault:?} (member {})", index + 1));
         match fault {
-            Fault::Crash => self.crash_and_return(index),
-            Fault::CrashPrimary => self.serving().map_or(Ok(()), |primary| self.crash_and_return(primary)),
+            Fault::Crash => self.crash_and_restart(index),
+            Fault::CrashPrimary => self.serving().map_or(Ok(()), |primary| self.crash_and_restart(primary)),
             Fault::PowerFailure => {
                 self.invariants.counters.hit("power failures");
                 (0..self.members.len()).try_for_each(|index| self.lose_power(index))
@@ -68,7 +68,7 @@ impl World {
                 Ok(())
             }
             Fault::Damage => self.damage(index),
-            Fault::DamageMany => self.damage_many(),
+            Fault::DamageMany => self.crash_and_damage_all(),
             Fault::StoreFails => {
                 self.fail_store(index);
                 Ok(())
@@ -84,7 +84,7 @@ impl World {
             }
             Fault::RollingRestart => self.on_roll(0),
             Fault::LongPause | Fault::Suspend => {
-                self.stand_still(index, fault == Fault::Suspend);
+                self.long_pause(index, fault == Fault::Suspend);
                 Ok(())
             }
             Fault::ClockJump => {
@@ -110,7 +110,7 @@ impl World {
 
     /// Pauses a member for longer than any timer. If only its process is paused, its clock keeps running, but if its
     /// machine is suspended (`asleep`), its clock stops too.
-    fn stand_still(&mut self, index: usize, asleep: bool) {
+    fn long_pause(&mut self, index: usize, asleep: bool) {
         let until = (self.now + self.media_dice.spread(self.plan.medium.still_us)).min(self.safe_at);
         let now = self.now;
         if let Some(process) = &mut self.members[index].process {

@@ -11,9 +11,9 @@ use super::world::World;
 use super::{Durability, Options, Workload};
 
 /// Time until the primary hangs, and also how long it hangs, in µs.
-const HALF_US: u64 = 2_000_000;
+const HANG_US: u64 = 2_000_000;
 /// Message delay and flush duration, in µs.
-const QUICK_US: (u64, u64) = (100, 500);
+const LATENCY_US: (u64, u64) = (100, 500);
 /// Number of locks. After each op, the invariants read all of them as one page.
 const NAMES: u64 = 100;
 
@@ -28,19 +28,19 @@ impl Plan {
         plan.witness = (false, false);
         plan.timing = Timing::default();
         plan.faults = vec![Fault::HangPrimary];
-        plan.fault_every_us = (HALF_US, HALF_US);
+        plan.fault_every_us = (HANG_US, HANG_US);
         plan.short_pauses = None;
-        plan.unsafe_us = 2 * HALF_US - 1;
+        plan.unsafe_us = 2 * HANG_US - 1;
         plan.bootstraps_in_peace = true;
         plan.majority_first = false;
         plan.snapshot_every_bytes = 256 << 10;
         plan.part_bytes = 64 << 10;
         plan.log_capacity_bytes = plan.medium.choose_log_size(4 << 20);
-        plan.network.delay_us = QUICK_US;
+        plan.network.delay_us = LATENCY_US;
         plan.network.loss = 0;
         plan.network.late = 0;
-        plan.store.flush_us = QUICK_US;
-        plan.store.report_us = QUICK_US;
+        plan.store.flush_us = LATENCY_US;
+        plan.store.report_us = LATENCY_US;
         plan.store.crash_at_flush = 0;
         plan.store.crash_in_output = 0;
         plan.medium.crash_in_flush = 0;
@@ -50,13 +50,13 @@ impl Plan {
         locks.users = 1;
         locks.names = NAMES;
         locks.lease_ms = 15_000;
-        locks.delay_us = QUICK_US;
+        locks.delay_us = LATENCY_US;
         locks.late = 0;
         locks.breaks = 0;
         locks.faults = Vec::new();
-        locks.think_us = (HALF_US / 4, HALF_US / 2);
-        locks.hold_us = QUICK_US;
-        locks.flush_us = QUICK_US;
+        locks.think_us = (HANG_US / 4, HANG_US / 2);
+        locks.hold_us = LATENCY_US;
+        locks.flush_us = LATENCY_US;
         locks.others.operators_every_us = None;
         locks.others.strangers = 0;
         locks.others.limits = Default::default();
@@ -89,7 +89,7 @@ impl World {
         self.invariants.counters.hit("hung primaries");
         if self.plan.locks.has_storm {
             self.locks.is_storm = true;
-            self.lines_of_dead_member(primary);
+            self.close_dead_member_lines(primary);
         }
     }
 }

@@ -137,12 +137,12 @@ impl Image {
     /// Whether an opened store has these contents. Released entries may still be present. If the medium was `damaged`,
     /// the store may have fallen back to the previous snapshot, provided that the log continues from it. The log may
     /// then also be missing entries that the snapshot covers.
-    pub(crate) fn is_what(&self, found: &StoredState, damaged: bool) -> bool {
+    pub(crate) fn matches_stored(&self, found: &StoredState, damaged: bool) -> bool {
         let snapshot_op = found.snapshot.as_ref().map_or(0, |image| image.viewstamp.op);
         let own_op = self.snapshot.as_ref().map_or(0, |image| image.viewstamp.op);
         let (released, left_behind) = self.difference(found);
         let is_covered = |entry: &Arc<Entry>| damaged && entry.viewstamp.op <= snapshot_op;
-        if last_of(found) != self.last() || !self.entries.iter().take(left_behind).all(is_covered) {
+        if last_viewstamp(found) != self.last() || !self.entries.iter().take(left_behind).all(is_covered) {
             return false;
         }
         let same_snapshot = found.snapshot == self.snapshot || (damaged && snapshot_op < own_op);
@@ -176,7 +176,7 @@ impl Image {
 }
 
 /// The last viewstamp in an opened store.
-pub(crate) fn last_of(found: &StoredState) -> Viewstamp {
+pub(crate) fn last_viewstamp(found: &StoredState) -> Viewstamp {
     let snapshot = found.snapshot.as_ref().map(|image| image.viewstamp).unwrap_or_default();
     found.entries.last().map_or(snapshot, |entry| entry.viewstamp)
 }

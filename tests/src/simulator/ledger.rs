@@ -142,7 +142,7 @@ impl Ledger {
     }
 
     /// Last committed entry.
-    pub(crate) fn top(&self) -> Viewstamp {
+    pub(crate) fn last_committed(&self) -> Viewstamp {
         self.committed.last().copied().unwrap_or_default()
     }
 
@@ -166,7 +166,7 @@ impl Ledger {
     }
 
     /// Whether `viewstamp` equals `top` or precedes it in its log.
-    pub(crate) fn is_below(&self, viewstamp: Viewstamp, top: Viewstamp) -> bool {
+    pub(crate) fn is_at_or_before(&self, viewstamp: Viewstamp, top: Viewstamp) -> bool {
         let mut at = top;
         while at.op > viewstamp.op {
             match self.entries.get(&at) {
@@ -183,7 +183,7 @@ impl Ledger {
     /// # Errors
     /// Fails if the viewstamp does not extend the committed history.
     pub(crate) fn commit(&self, viewstamp: Viewstamp) -> Result<Vec<Arc<Entry>>, Violation> {
-        let top = self.top();
+        let top = self.last_committed();
         let mut fresh = Vec::new();
         let mut at = viewstamp;
         while at.op > top.op {

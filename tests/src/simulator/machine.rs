@@ -40,14 +40,14 @@ pub(crate) struct Replicated {
     /// Maximum size of a snapshot part, in bytes. It is kept small so that even a run's small states have many parts.
     part_bytes: usize,
     /// The snapshot that is being taken in parts.
-    under_way: Option<UnderWay>,
-    parted: Parted,
+    under_way: Option<PendingSnapshot>,
+    parted: MultipartResults,
     bug: Option<Bug>,
 }
 
 /// A snapshot being taken in parts, and its expected contents.
 #[derive(Debug)]
-struct UnderWay {
+struct PendingSnapshot {
     whole: Vec<u8>,
     given: usize,
     began_at: u64,
@@ -55,7 +55,7 @@ struct UnderWay {
 
 /// The results of snapshots taken in parts since the last check.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Parted {
+pub(crate) struct MultipartResults {
     /// The op of a snapshot that differed from the state at that op.
     pub(crate) torn: Option<u64>,
     /// Number of snapshots that were finished after further ops had been executed.
@@ -70,7 +70,7 @@ impl Replicated {
             Workload::Kv => Service::Kv(Kv::default()),
             Workload::Locks => Service::Locks(Box::new(Machine::new(plan.locks.others.limits))),
         };
-        let parted = Parted::default();
+        let parted = MultipartResults::default();
         Replicated { service, op: 0, fresh: Vec::new(), disorder: None, part_bytes, under_way: None, parted, bug: None }
     }
 
@@ -80,7 +80,7 @@ impl Replicated {
     }
 
     /// Results of snapshots since the last call.
-    pub(crate) fn take_parted(&mut self) -> Parted {
+    pub(crate) fn take_multipart_results(&mut self) -> MultipartResults {
         std::mem::take(&mut self.parted)
     }
 
@@ -92,7 +92,7 @@ impl Replicated {
     /// Checks a snapshot part and passes it on. If the machine returns its snapshot whole, it is split into parts here.
     fn check_part(&mut self, part: Option<SnapshotPart>) -> SnapshotPart {
         let Some(under_way) = &mut self.under_way else { return SnapshotPart { bytes: Vec::new(), is_last: true } };
-        let UnderWay { whole, given, began_at } = under_way;
+        let PendingSnapshot { whole, given, began_at } = under_way;
         let rest = &whole[*given..];
         let part = part.unwrap_or_else(|| {
             let bytes = rest[..rest.len().min(self.part_bytes)].to_vec();
@@ -112,7 +112,7 @@ impl Replicated {
     }
 
     /// The ops executed since the last call, and any op that arrived out of order, as (last, next).
-    pub(crate) fn take_fresh(&mut self) -> (Vec<Executed>, Option<(u64, u64)>) {
+    pub(crate) fn take_executed(&mut self) -> (Vec<Executed>, Option<(u64, u64)>) {
         (std::mem::take(&mut self.fresh), self.disorder.take())
     }
 
@@ -165,7 +165,7 @@ impl StateMachine for Replicated {
     }
 
     fn begin_snapshot(&mut self, budget_bytes: usize) -> SnapshotPart {
-        self.under_way = Some(UnderWay { whole: self.snapshot(), given: 0, began_at: self.op });
+        self.under_way = Some(PendingSnapshot { whole: self.snapshot(), given: 0, began_at: self.op });
         let budget_bytes = budget_bytes.min(self.part_bytes);
         let part = match &mut self.service {
             Service::Locks(machine) => Some(machine.begin_snapshot(budget_bytes)),

@@ -13,7 +13,7 @@ use super::medium_plan::{Durability, MediumPlan};
 use super::mutation::Mutation;
 use super::plan::Plan;
 use super::repairs::Repairing;
-use super::ring::Pair;
+use super::ring::RingState;
 use super::store::Store;
 use super::workload::asking::address_of;
 use super::workload::locks::Edge;
@@ -34,7 +34,7 @@ struct Clock {
 pub(crate) struct Member {
     pub(crate) store: Store,
     /// Set in `ring` mode.
-    pub(crate) pair: Option<Pair>,
+    pub(crate) pair: Option<RingState>,
     /// The process, if it is running.
     pub(crate) process: Option<Process>,
     /// A process that is repairing its log. The member is down in the meantime.
@@ -79,7 +79,7 @@ impl Member {
     pub(crate) fn new(identity: Identity, plan: &MediumPlan, mutation: Mutation, dice: &mut Dice) -> Self {
         Member {
             store: Store::format(identity, plan, mutation),
-            pair: (plan.durability == Durability::Ring).then(|| Pair::new(dice)),
+            pair: (plan.durability == Durability::Ring).then(|| RingState::new(dice)),
             process: None,
             repairing: None,
             flush_is_slow: false,

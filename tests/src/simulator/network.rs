@@ -55,12 +55,12 @@ impl Network {
     }
 
     /// Whether another member immediately notices that a process has died.
-    pub(crate) fn tells_of_death(&self, dice: &mut Dice, from: usize, to: usize) -> bool {
+    pub(crate) fn notices_death(&self, dice: &mut Dice, from: usize, to: usize) -> bool {
         !self.blocked[from * self.members + to] && dice.chance(self.plan.unreachable)
     }
 
     /// Restores all links and ends all random faults.
-    pub(crate) fn calm(&mut self) {
+    pub(crate) fn end_all_faults(&mut self) {
         self.heal();
         self.calm = true;
     }

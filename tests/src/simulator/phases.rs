@@ -45,20 +45,20 @@ impl World {
         let wait = self.dice.spread(self.plan.fault_every_us);
         self.schedule(wait, Event::Fault);
         if self.plan.workload == Workload::Locks {
-            self.begin_unsafe_locks();
+            self.begin_lock_faults();
         }
         if let Some(scenario) = self.scenario {
             self.play(scenario)?;
         }
         self.safe_at = self.now + self.plan.unsafe_us;
         self.run_until(self.safe_at, |_| false)?;
-        self.make_safe();
+        self.end_faults();
         self.serve_while_slow()?;
         let safe_at = self.now;
         if self.plan.majority_first {
-            self.come_back_with_a_majority()?;
+            self.recover_with_majority()?;
         }
-        self.come_back_whole(safe_at)
+        self.recover_all_members(safe_at)
     }
 
     fn expect(&mut self, what: &'static str, done: impl Fn(&World) -> bool) -> Check {
@@ -73,9 +73,9 @@ impl World {
     }
 
     /// Ends all faults.
-    fn make_safe(&mut self) {
+    fn end_faults(&mut self) {
         self.unsafe_now = false;
-        self.network.calm();
+        self.network.end_all_faults();
         self.plan.network.delay_us.1 = self.plan.network.delay_us.1.min(CALM_DELAY_US);
         self.plan.store.flush_us.0 = self.plan.store.flush_us.0.min(CALM_DELAY_US);
         self.plan.store.flush_us.1 = self.plan.store.flush_us.1.min(CALM_DELAY_US);
@@ -87,13 +87,13 @@ impl World {
                 process.paused_until = 0;
             }
         }
-        self.make_clients_safe();
+        self.end_client_faults();
         self.trace.note(self.now, [8, 0, 0], || "the faults are over".to_owned());
     }
 
     /// Keeps some members down, up to as many as the view tolerates. The others must serve clients.
-    fn come_back_with_a_majority(&mut self) -> Check {
-        let Some(away) = self.draw_away() else { return Ok(()) };
+    fn recover_with_majority(&mut self) -> Check {
+        let Some(away) = self.draw_down_members() else { return Ok(()) };
         self.invariants.counters.hit("recoveries of a bare majority");
         for (index, away) in away.iter().enumerate() {
             if *away {
@@ -109,7 +109,7 @@ impl World {
     }
 
     /// Chooses the members that stay down. A majority of in-sync stores stays up, and one of them knows the last view.
-    fn draw_away(&mut self) -> Option<Vec<bool>> {
+    fn draw_down_members(&mut self) -> Option<Vec<bool>> {
         let last = self.invariants.last_view()?.clone();
         let count = self.members.len();
         let mut away = vec![false; count];
@@ -118,7 +118,7 @@ impl World {
             away[self.dice.index(count)] = true;
         }
         let up = || self.members.iter().zip(&away).filter(|(_, away)| !**away).map(|(member, _)| member);
-        let in_sync = up().filter(|member| store_losses::is_whole(member, Some(&last))).count();
+        let in_sync = up().filter(|member| store_losses::has_intact_store(member, Some(&last))).count();
         let known = up().any(|member| member.store.durable.view() == last.number);
         let voters_away = (0..count).filter(|index| away[*index] && listed(*index)).count();
         let bearable = voters_away > 0 && voters_away <= last.tolerated_failures() && !self.is_changing();
@@ -134,9 +134,9 @@ impl World {
         }
         for index in 0..self.members.len() {
             let member = &self.members[index];
-            let is_counted = store_losses::is_whole(member, self.invariants.last_view());
+            let is_counted = store_losses::has_intact_store(member, self.invariants.last_view());
             if member.store.durable.view() == 0 && member.process.is_some() && !is_counted {
-                self.end_empty(index);
+                self.kill_empty_member(index);
             }
         }
     }
@@ -157,33 +157,33 @@ impl World {
     }
 
     /// Starts all members that the last view lists.
-    pub(crate) fn start_whole(&mut self) {
+    pub(crate) fn start_all_listed(&mut self) {
         self.renew_configurations();
         self.start_all(&vec![false; self.members.len()]);
     }
 
     /// Brings all members back. A primary must become active, all members must be in sync and equal, and it must stay
     /// that way.
-    fn come_back_whole(&mut self, safe_at: u64) -> Check {
-        self.start_whole();
+    fn recover_all_members(&mut self, safe_at: u64) -> Check {
+        self.start_all_listed();
         let answers = self.answers_ok;
         self.expect("after the faults all members serve and are in sync", |world| {
-            world.answers_ok >= answers + PROOF_ANSWERS && world.is_in_order()
+            world.answers_ok >= answers + PROOF_ANSWERS && world.is_healthy()
         })?;
         if self.plan.workload == Workload::Locks {
-            self.locks_come_to_rest()?;
+            self.settle_locks()?;
         }
         self.clients_rest = true;
-        self.expect("all members reach the same state", |world| world.is_in_order() && world.is_equal())?;
+        self.expect("all members reach the same state", |world| world.is_healthy() && world.all_caught_up())?;
         self.run_until((safe_at + SETTLE_US).max(self.now), |_| false)?;
-        self.expect("all members stay in the same state", |world| world.is_in_order() && world.is_equal())?;
+        self.expect("all members stay in the same state", |world| world.is_healthy() && world.all_caught_up())?;
         let view = self.invariants.last_view().map(|view| view.number);
         self.run_until(self.now + CALM_US, |_| false)?;
         if self.invariants.last_view().map(|view| view.number) != view {
             return Err(Violation::new("a healthy cluster keeps its primary", self.describe()));
         }
         // A very late command may have arrived just before.
-        self.expect("all members end in the same state", World::is_equal)?;
+        self.expect("all members end in the same state", World::all_caught_up)?;
         if !self.asking.book.judge()? {
             self.invariants.counters.hit("histories too long to judge");
         }
@@ -193,7 +193,7 @@ impl World {
     }
 
     /// Whether one member is the active primary, and all members are running, know the same view and are in sync in it.
-    pub(crate) fn is_in_order(&self) -> bool {
+    pub(crate) fn is_healthy(&self) -> bool {
         let Some(last) = self.invariants.last_view() else { return false };
         // A learner that may not be promoted, such as a witness alongside a single replica, stays a learner.
         let stays = |slot: &rsm::Slot| {
@@ -208,7 +208,7 @@ impl World {
                 let learns = last.slot(member.store.identity.member).is_some_and(stays);
                 member.process.is_some()
                     && member.entered() == Some(last)
-                    && (learns || store_losses::is_whole(member, Some(last)))
+                    && (learns || store_losses::has_intact_store(member, Some(last)))
             })
     }
 
@@ -222,8 +222,8 @@ impl World {
     }
 
     /// Whether all replicas have executed everything that is committed. A witness executes nothing.
-    fn is_equal(&self) -> bool {
-        let top = self.invariants.ledger.top().op;
+    fn all_caught_up(&self) -> bool {
+        let top = self.invariants.ledger.last_committed().op;
         let hash = self.invariants.ledger.op(top).map(|op| op.hash);
         self.listed().all(|(index, member)| {
             member.process.as_ref().is_some_and(|process| {
@@ -236,7 +236,7 @@ impl World {
 
     /// The state of all members, for a report.
     pub(crate) fn describe(&self) -> String {
-        let committed = self.invariants.ledger.top();
+        let committed = self.invariants.ledger.last_committed();
         let lines = self.members.iter().map(|member| {
             let name = member.store.identity.member;
             match (&member.process, &member.repairing) {

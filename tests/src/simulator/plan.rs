@@ -198,7 +198,7 @@ pub(crate) struct Plan {
 }
 
 /// Maximum number of parts in a large snapshot. With more, it would never finish.
-const PARTS_OF_BALLAST: usize = 64;
+const LARGE_SNAPSHOT_PARTS_MAX: usize = 64;
 
 impl Plan {
     /// All machines, including spares.
@@ -271,7 +271,7 @@ impl Plan {
             // Leases rely on clocks that run at about the right rate.
             plan.faults.retain(|fault| *fault != Fault::ClockJump);
         }
-        plan.part_bytes = later.spread((64, 64 << 10)) as usize + plan.ballast_bytes / PARTS_OF_BALLAST;
+        plan.part_bytes = later.spread((64, 64 << 10)) as usize + plan.ballast_bytes / LARGE_SNAPSHOT_PARTS_MAX;
         // If a restart loses the store, a rolling restart rarely finishes amid other faults.
         let is_volatile = plan.medium.durability != Durability::Durable;
         if is_volatile && plan.faults.contains(&Fault::RollingRestart) && media.chance(500_000) {

@@ -9,7 +9,7 @@ use rsm::{Control, Identity, Message, Output, StoredState, View};
 
 use super::invariants::{Check, Run, Violation};
 use super::member::Member;
-use super::ring::Guarding;
+use super::ring::MirrorAnswer;
 use super::store::{End, Unusable};
 use super::world::{Event, World};
 
@@ -51,25 +51,32 @@ impl World {
     }
 
     /// Handles the timer of a process that is repairing its log.
-    pub(crate) fn on_mend(&mut self, index: usize, run: Run) -> Check {
+    pub(crate) fn on_repair_timer(&mut self, index: usize, run: Run) -> Check {
         let repairing = self.members[index].repairing.as_mut().filter(|repairing| repairing.run == run);
         let Some(Repairing { repair, .. }) = repairing else { return Ok(()) };
         let mut out = Output::default();
         repair.on_tick(self.now, &mut out);
         self.schedule(self.plan.timing.tick, Event::Mend(index, run));
-        let answer = self.ask_guard(index);
+        let answer = self.ask_mirror(index);
         if let Some(Repairing { wait: Some(wait), .. }) = &mut self.members[index].repairing {
             match answer {
-                Guarding::Has(view, snapshot, entries) => return self.restore_memory(index, &view, snapshot, entries),
-                Guarding::Refuses => wait.on_refusal(),
-                Guarding::Silent => wait.on_silence(self.now),
+                MirrorAnswer::Has(view, snapshot, entries) => {
+                    return self.restore_memory(index, &view, snapshot, entries);
+                }
+                MirrorAnswer::Refuses => wait.on_refusal(),
+                MirrorAnswer::Silent => wait.on_silence(self.now),
             }
         }
         self.carry_out_repair(index, out)
     }
 
     /// Delivers a message to a process that is repairing its log. Returns false if there is no such process.
-    pub(crate) fn tell_repair(&mut self, index: usize, from: Identity, message: &Message) -> Result<bool, Violation> {
+    pub(crate) fn deliver_to_repair(
+        &mut self,
+        index: usize,
+        from: Identity,
+        message: &Message,
+    ) -> Result<bool, Violation> {
         let Some(Repairing { repair, .. }) = &mut self.members[index].repairing else { return Ok(false) };
         let mut out = Output::default();
         repair.on_message(self.now, from, message.clone(), &mut out);
@@ -107,19 +114,19 @@ impl World {
                     Ok(true) => self.end_repair(index),
                     Ok(false) => {
                         self.invariants.counters.hit("repairs without room");
-                        repair.cannot_be_stored();
+                        repair.on_store_failure();
                         Ok(())
                     }
                     Err(_) => {
                         self.invariants.counters.hit("repairs cut short");
-                        self.crash_and_return(index)
+                        self.crash_and_restart(index)
                     }
                 }
             }
             Some(Verdict::GivenUp) => {
                 self.invariants.counters.hit(loss);
                 let view = repair.last_view().cloned();
-                self.begin_anew(index, view)?;
+                self.start_new_incarnation(index, view)?;
                 self.start(index)
             }
         }
@@ -147,8 +154,8 @@ impl World {
     }
 
     /// The member gives up its incarnation. Its empty store starts with what the old one knew about the cluster.
-    pub(crate) fn begin_anew(&mut self, index: usize, view: Option<View>) -> Check {
-        self.lose(index);
+    pub(crate) fn start_new_incarnation(&mut self, index: usize, view: Option<View>) -> Check {
+        self.replace_with_empty_store(index);
         let store = &mut self.members[index].store;
         let holder = store.identity.incarnation;
         let wrong =
@@ -161,7 +168,7 @@ impl World {
     }
 
     /// A process dies while repairing its log. Its changes to the store are all or nothing.
-    pub(crate) fn end_repairing(&mut self, index: usize, end: End) -> Check {
+    pub(crate) fn die_during_repair(&mut self, index: usize, end: End) -> Check {
         self.invariants.counters.hit("crashes in the midst of a repair");
         let member = &mut self.members[index];
         if member.repairing.take().is_some_and(|repairing| repairing.wait.is_some()) {

@@ -11,7 +11,7 @@ use super::invariants::{Check, Violation};
 use super::medium_plan::Durability;
 use super::mutation::Bug;
 use super::plan::Workload;
-use super::ring::Pair;
+use super::ring::RingState;
 use super::store::{End, Reading, Reopened, Store, Unusable};
 use super::store_losses;
 use super::world::{Event, World, draw_incarnation};
@@ -29,7 +29,7 @@ impl World {
     /// Terminates the process, without causing losses that the cluster cannot tolerate.
     pub(crate) fn end(&mut self, index: usize, end: End) -> Check {
         if self.members[index].repairing.is_some() {
-            return self.end_repairing(index, end);
+            return self.die_during_repair(index, end);
         }
         let waiting = match &self.members[index].process {
             Some(_) => self.members[index].store.waiting(),
@@ -37,15 +37,17 @@ impl World {
         };
         let end = match self.plan.medium.durability {
             Durability::Durable => end,
-            Durability::Memory if end == End::Machine && self.may_lose(index) => return self.end_and_lose(index),
+            Durability::Memory if end == End::Machine && self.may_lose(index) => {
+                return self.kill_and_lose_memory(index);
+            }
             Durability::Memory if end == End::Machine => End::Process,
             Durability::Memory => end,
             Durability::Ring if end == End::Machine && self.may_lose_memory(index) => {
-                return self.end_and_lose_memory(index);
+                return self.crash_host(index);
             }
             Durability::Ring if end == End::Machine => End::Process,
             Durability::Ring => end,
-            Durability::Process if self.may_lose(index) => return self.end_and_lose(index),
+            Durability::Process if self.may_lose(index) => return self.kill_and_lose_memory(index),
             Durability::Process => return Ok(()),
         };
         // Drawn from the usual source, so that old seeds keep their meaning.
@@ -65,34 +67,34 @@ impl World {
         if self.members[index].store.durable.control != before {
             self.invariants.counters.hit("control records lost in a crash");
         }
-        self.count_and_tell(index);
+        self.count_and_notify_death(index);
         Ok(())
     }
 
     /// Terminates the process, which loses its memory.
-    fn end_and_lose(&mut self, index: usize) -> Check {
+    fn kill_and_lose_memory(&mut self, index: usize) -> Check {
         self.members[index].process = None;
         self.invariants.counters.hit("crashes");
         self.invariants.counters.hit("volatile restarts");
         if self.plan.medium.durability == Durability::Process {
             let config = self.members[index].store.durable.control.config.clone();
-            self.begin_anew(index, config.map(|config| config.last))?;
+            self.start_new_incarnation(index, config.map(|config| config.last))?;
         } else {
-            self.lose(index);
+            self.replace_with_empty_store(index);
         }
-        self.count_and_tell(index);
+        self.count_and_notify_death(index);
         Ok(())
     }
 
-    pub(crate) fn count_and_tell(&mut self, index: usize) {
+    pub(crate) fn count_and_notify_death(&mut self, index: usize) {
         if self.invariants.last_view().is_none() {
             self.invariants.counters.hit("crashes before founding ended");
         }
         if self.plan.workload == Workload::Locks && self.dice.chance(500_000) {
-            self.lines_of_dead_member(index);
+            self.close_dead_member_lines(index);
         }
         for other in 0..self.members.len() {
-            if other != index && self.network.tells_of_death(&mut self.dice, index, other) {
+            if other != index && self.network.notices_death(&mut self.dice, index, other) {
                 self.deliver(other, Input::Unreachable { member: MemberId(index as u64 + 1), incarnation: None });
             }
         }
@@ -102,7 +104,7 @@ impl World {
     pub(crate) fn recover(&mut self, index: usize) -> Check {
         let member = &mut self.members[index];
         let name = member.store.identity.member;
-        let is_rotten = member.store.is_rotten();
+        let is_rotten = member.store.may_have_bit_rot();
         match member.store.reopen(self.plan.medium.interrupt, &mut self.media_dice) {
             Ok(reopened) => self.reopened(index, reopened),
             Err(unusable) if is_rotten => self.open_damaged(index, unusable),
@@ -145,13 +147,13 @@ impl World {
         });
         released.iter().try_for_each(|entry| self.invariants.ledger.see(entry))?;
         if fell_back && let Some(image) = &self.members[index].store.durable.snapshot {
-            self.invariants.snapshot_is_history(image.viewstamp, &image.joined())?;
+            self.invariants.check_snapshot_in_history(image.viewstamp, &image.joined())?;
         }
         records.iter().try_for_each(|record| self.invariants.durable(holder, record))
     }
 
     /// Crashes the process, and restarts it some time later.
-    pub(crate) fn crash_and_return(&mut self, index: usize) -> Check {
+    pub(crate) fn crash_and_restart(&mut self, index: usize) -> Check {
         self.crash(index)?;
         self.start_later(index);
         Ok(())
@@ -211,14 +213,14 @@ impl World {
         self.crash(index)?;
         // The crash may have changed what the cluster is guaranteed to survive.
         if self.may_lose(index) {
-            self.lose(index);
+            self.replace_with_empty_store(index);
         }
         self.start_later(index);
         Ok(())
     }
 
     /// Replaces the store with an empty one under a new incarnation.
-    pub(crate) fn lose(&mut self, index: usize) {
+    pub(crate) fn replace_with_empty_store(&mut self, index: usize) {
         self.invariants.counters.hit("incarnations lost");
         if let Some(wiped) = self.wiped.get_mut(index) {
             *wiped |= self.invariants.last_view().is_none();
@@ -240,15 +242,15 @@ impl World {
         member.repairing = None;
         member.store = Store::format(identity, &self.plan.medium, self.mutation);
         member.lost_at = self.now;
-        member.pair = member.pair.is_some().then(|| Pair::new(&mut self.media_dice));
+        member.pair = member.pair.is_some().then(|| RingState::new(&mut self.media_dice));
     }
 
     /// Terminates a process with an empty store, so nothing is lost.
-    pub(crate) fn end_empty(&mut self, index: usize) {
+    pub(crate) fn kill_empty_member(&mut self, index: usize) {
         self.invariants.counters.hit("crashes");
         self.members[index].process = None;
         self.empty_store(index);
-        self.count_and_tell(index);
+        self.count_and_notify_death(index);
     }
 
     /// Damages a stopped member's medium. The member then opens the store without loss, asks the others for lost
@@ -287,7 +289,7 @@ impl World {
             Unusable::Refused(line) => {
                 self.invariants.counters.hit("damage refused");
                 self.trace.note(self.now, [11, index as u64, 0], || format!("member {}: {line}", index + 1));
-                self.lose(index);
+                self.replace_with_empty_store(index);
                 Ok(())
             }
             Unusable::TakenForTorn => Err(Violation::unproven_tail(index)),
@@ -307,7 +309,7 @@ impl World {
         let last = self.invariants.last_view();
         let listed = |index: usize| last.is_none_or(|view| view.slot(MemberId(index as u64 + 1)).is_some());
         let others = || self.members.iter().enumerate().filter(|(index, _)| *index != next && listed(*index));
-        let back = others().all(|(_, member)| member.process.is_some() && store_losses::is_whole(member, last));
+        let back = others().all(|(_, member)| member.process.is_some() && store_losses::has_intact_store(member, last));
         if !back || (volatile && !self.may_lose(next)) {
             self.schedule(ROLL_EVERY_US, Event::Roll(next));
             return Ok(());

@@ -21,7 +21,7 @@ use super::world::World;
 
 /// A member's additional state in `ring` mode, besides its store.
 #[derive(Debug)]
-pub(crate) struct Pair {
+pub(crate) struct RingState {
     memory: MemoryId,
     /// The mirror's memory, as recorded on stable storage.
     guard: Option<Mirror>,
@@ -31,10 +31,10 @@ pub(crate) struct Pair {
     pub(crate) lost_at: Option<Micros>,
 }
 
-impl Pair {
+impl RingState {
     /// For a newly formatted memory.
     pub(crate) fn new(dice: &mut Dice) -> Self {
-        Pair { memory: MemoryId(dice.number()), guard: None, is_lost: false, lost_at: None }
+        RingState { memory: MemoryId(dice.number()), guard: None, is_lost: false, lost_at: None }
     }
 
     pub(crate) fn is_lost(&self) -> bool {
@@ -51,7 +51,7 @@ impl Pair {
 
 impl Process {
     /// Passes an input to the ring, and to the core unless only the ring needs it.
-    pub(crate) fn take_in(&mut self, now: Micros, input: Input, pair: &mut Option<Pair>, out: &mut Output) {
+    pub(crate) fn take_in(&mut self, now: Micros, input: Input, pair: &mut Option<RingState>, out: &mut Output) {
         let (Some(ring), Some(pair)) = (&mut self.ring, pair) else { return self.replica.step(now, input, out) };
         let mut ring_output = RingOutput::default();
         let view = self.replica.view();
@@ -76,7 +76,7 @@ impl Process {
     }
 
     /// Called after a step without records, when everything in the core is durable.
-    pub(crate) fn tend_ring(&mut self, now: Micros, pair: &mut Option<Pair>, out: &mut Output) {
+    pub(crate) fn step_ring(&mut self, now: Micros, pair: &mut Option<RingState>, out: &mut Output) {
         let (Some(ring), Some(pair)) = (&mut self.ring, pair) else { return };
         let mut ring_output = RingOutput::default();
         if let Some(view) = self.replica.view() {
@@ -88,7 +88,7 @@ impl Process {
     }
 
     /// Carries out the record, the messages and the bound, in this order.
-    fn carry_out_ring(&mut self, now: Micros, ring_output: RingOutput, pair: &mut Pair, out: &mut Output) {
+    fn carry_out_ring(&mut self, now: Micros, ring_output: RingOutput, pair: &mut RingState, out: &mut Output) {
         let RingOutput { guard, bound, send } = ring_output;
         if let Some(guard) = guard {
             pair.guard = guard;
@@ -104,7 +104,7 @@ impl Process {
 impl World {
     /// Whether a member's memory may be lost now.
     pub(crate) fn may_lose_memory(&self, victim: usize) -> bool {
-        let is_safe = self.guards_log(victim).is_some() || self.may_lose(victim);
+        let is_safe = self.mirror_log(victim).is_some() || self.may_lose(victim);
         is_safe && !self.is_changing() && self.has_majority_of_logs(Some(victim))
     }
 
@@ -130,7 +130,7 @@ impl World {
 
     /// Crashes the machine, which loses its log. The control record survives, in its state after the first `begun`
     /// pending records.
-    pub(crate) fn end_and_lose_memory(&mut self, index: usize) -> Check {
+    pub(crate) fn crash_host(&mut self, index: usize) -> Check {
         self.invariants.counters.hit("crashes");
         self.invariants.counters.hit("memories lost");
         let begun = self.media_dice.index(self.members[index].store.waiting() + 1);
@@ -144,7 +144,7 @@ impl World {
             pair.lost_at = Some(self.now);
         }
         self.fill_store(index, control, None, Vec::new())?;
-        self.count_and_tell(index);
+        self.count_and_notify_death(index);
         Ok(())
     }
 
@@ -168,7 +168,7 @@ impl World {
     }
 
     /// The durable log of the member's mirror, if the mirror still has the memory identified in the member's record.
-    pub(crate) fn guards_log(&self, index: usize) -> Option<&Image> {
+    pub(crate) fn mirror_log(&self, index: usize) -> Option<&Image> {
         let guard = self.members[index].pair.as_ref()?.guard?;
         let member = self.members.get(guard.member.0 as usize - 1)?;
         let is_there = member.pair.as_ref().is_some_and(|pair| !pair.is_lost() && pair.memory == guard.memory);
@@ -176,22 +176,22 @@ impl World {
     }
 
     /// The answer that the member would get from its mirror right now. A missing mirror counts as a refusal.
-    pub(crate) fn ask_guard(&self, index: usize) -> Guarding {
+    pub(crate) fn ask_mirror(&self, index: usize) -> MirrorAnswer {
         let own = &self.members[index];
-        let Some(guard) = own.pair.as_ref().and_then(|pair| pair.guard) else { return Guarding::Refuses };
+        let Some(guard) = own.pair.as_ref().and_then(|pair| pair.guard) else { return MirrorAnswer::Refuses };
         let other = guard.member.0 as usize - 1;
         let member = &self.members[other];
         if !self.network.connects(index, other) {
-            return Guarding::Silent;
+            return MirrorAnswer::Silent;
         }
         if member.repairing.is_some() {
-            return Guarding::Refuses;
+            return MirrorAnswer::Refuses;
         }
         // A mirror only answers between steps, when all its records are durable.
-        let Some(process) = &member.process else { return Guarding::Silent };
+        let Some(process) = &member.process else { return MirrorAnswer::Silent };
         let is_idle = member.store.is_durable(member.store.last_token());
         if !is_idle || process.paused_until > self.now {
-            return Guarding::Silent;
+            return MirrorAnswer::Silent;
         }
         match process
             .ring
@@ -200,9 +200,9 @@ impl World {
         {
             Some(Ok(view)) => {
                 let (snapshot, entries) = process.replica.parts();
-                Guarding::Has(view, snapshot, entries)
+                MirrorAnswer::Has(view, snapshot, entries)
             }
-            _ => Guarding::Refuses,
+            _ => MirrorAnswer::Refuses,
         }
     }
 
@@ -216,7 +216,7 @@ impl World {
     ) -> Check {
         let member = &mut self.members[index];
         let identity = member.store.identity;
-        self.invariants.control_follows(&member.store.durable.control, &control)?;
+        self.invariants.check_control_update(&member.store.durable.control, &control)?;
         let mut store = Store::format(identity, &self.plan.medium, self.mutation);
         let first = match snapshot {
             Some(image) => Record::Install { image, keep_suffix: false, control },
@@ -238,7 +238,7 @@ impl World {
 }
 
 /// A mirror's answer to a member that lost its memory.
-pub(crate) enum Guarding {
+pub(crate) enum MirrorAnswer {
     Has(View, Option<Arc<SnapshotImage>>, Vec<Arc<Entry>>),
     /// The mirror has lost the requested memory, or its view does not list the member.
     Refuses,

@@ -12,7 +12,7 @@ const CLIENTS: usize = 3;
 /// Time in µs in which the members commit entries, note their flushes and complete their ring.
 const STEP_US: u64 = 1_000_000;
 /// How long the member that has all entries stays down, in µs.
-const AWAY_US: u64 = 7_000_000;
+const DOWNTIME_US: u64 = 7_000_000;
 
 /// A fixed sequence of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -68,7 +68,7 @@ impl World {
                 self.pass(STEP_US)?;
             }
             let store = &mut self.members[damaged].store;
-            store.rot(damage::last_frame_and_marks);
+            store.rot(damage::damage_last_frame_and_proofs);
             if scenario == Scenario::UnprovenTail {
                 store.note = Default::default();
             }
@@ -77,7 +77,7 @@ impl World {
         for index in backups {
             self.schedule(0, Event::Start(index));
         }
-        self.pass(AWAY_US)
+        self.pass(DOWNTIME_US)
     }
 
     pub(crate) fn pass(&mut self, time_us: u64) -> Check {

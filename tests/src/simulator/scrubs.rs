@@ -21,16 +21,16 @@ impl World {
     pub(crate) fn rot(&mut self, index: usize) {
         let Some(run) = self.members[index].process.as_ref().map(|process| process.run) else { return };
         // The format tolerates one or two damaged places at a time.
-        let is_whole = store_losses::is_whole(&self.members[index], self.invariants.last_view());
+        let is_whole = store_losses::has_intact_store(&self.members[index], self.invariants.last_view());
         if self.plan.medium.durability != Durability::Durable || !is_whole || !self.may_lose(index) {
             return;
         }
         let place = self.members[index].store.rot(|disk| damage::damage(disk, &mut self.media_dice));
         self.trace.note(self.now, [15, index as u64, run], || format!("member {}, while it runs: {place}", index + 1));
-        self.scrub_later(index, run);
+        self.schedule_scrub(index, run);
     }
 
-    fn scrub_later(&mut self, index: usize, run: Run) {
+    fn schedule_scrub(&mut self, index: usize, run: Run) {
         let wait = self.media_dice.spread(ROUND_US);
         self.schedule(wait, Event::Scrub(index, run));
     }
@@ -45,8 +45,8 @@ impl World {
             Err(error) => return self.medium_failed(index, &error),
         };
         if findings.is_empty() {
-            if self.members[index].store.is_rotten() {
-                self.scrub_later(index, run);
+            if self.members[index].store.may_have_bit_rot() {
+                self.schedule_scrub(index, run);
             }
             return Ok(());
         }
@@ -61,7 +61,7 @@ impl World {
                 Finding::Control | Finding::Superblock => {}
             }
         }
-        self.scrub_later(index, run);
+        self.schedule_scrub(index, run);
         Ok(())
     }
 }

@@ -41,13 +41,13 @@ impl World {
         let mut out = Output::default();
         for input in inputs {
             self.trace.note(self.now, [2, index as u64, input_code(&input)], || {
-                format!("  {} <- {}", index + 1, input_brief(&input))
+                format!("  {} <- {}", index + 1, describe_input(&input))
             });
             process.take_in(clock, input, pair, &mut out);
         }
         process.replica.settle(clock, &mut out);
         if out.persist.is_empty() && store.is_durable(store.last_token()) {
-            process.tend_ring(clock, pair, &mut out);
+            process.step_ring(clock, pair, &mut out);
         }
         if matches!(self.plan.medium.durability, Durability::Durable | Durability::Memory) {
             store.note.follow(self.now, &process.replica);
@@ -65,8 +65,8 @@ impl World {
         for (tag, answer) in std::mem::take(&mut out.changes) {
             self.on_change_answered(tag, &answer);
         }
-        if out.fault.is_some() && self.is_dismissed(index) {
-            return self.dismiss(index);
+        if out.fault.is_some() && self.is_removed(index) {
+            return self.stop_removed_member(index);
         }
         self.check_output(index, count, &mut out)?;
         self.carry_out(index, out)
@@ -107,10 +107,10 @@ impl World {
         let before = before.filter(|view| view.lists(identity.member, identity.incarnation));
         self.invariants.committed(identity, process.run, before, process.replica.commit())?;
         let entered_before = before.map_or(0, |view| view.number);
-        let (fresh, disorder) = process.replica.machine_mut().take_fresh();
-        self.invariants.in_order(identity, disorder)?;
+        let (fresh, disorder) = process.replica.machine_mut().take_executed();
+        self.invariants.check_execution_order(identity, disorder)?;
         fresh.into_iter().try_for_each(|executed| self.invariants.executed(identity, executed))?;
-        self.invariants.parted(identity, process.replica.machine_mut().take_parted())?;
+        self.invariants.check_multipart_snapshot(identity, process.replica.machine_mut().take_multipart_results())?;
         // A member sends nothing in a view that does not list it. However, the same output may still contain messages
         // from views that it entered and left within this group of inputs.
         let mut entered = entered_before;
@@ -121,7 +121,7 @@ impl World {
             entered = member.entered().map_or(entered, |view| view.number);
         }
         for send in &out.send {
-            self.invariants.emitted(identity, (entered_before, entered), &send.message)?;
+            self.invariants.check_message_view(identity, (entered_before, entered), &send.message)?;
         }
         self.check_serving(index, out.serving)?;
         if self.events.is_multiple_of(COMPARE_ONE_IN) { self.compare(index) } else { Ok(()) }
@@ -157,8 +157,8 @@ impl World {
         let member = &mut self.members[index];
         let identity = member.store.identity;
         let Some(process) = &mut member.process else { return Ok(()) };
-        let (_, disorder) = process.replica.machine_mut().take_fresh();
-        self.invariants.in_order(identity, disorder)?;
+        let (_, disorder) = process.replica.machine_mut().take_executed();
+        self.invariants.check_execution_order(identity, disorder)?;
         let status = process.replica.status();
         if self.plan.kind_of(index) == rsm::Kind::Replica {
             let executed = super::machine::Executed { op: status.executed_op, hash: status.state_hash };
@@ -184,7 +184,7 @@ impl World {
             }
         }
         if dies {
-            self.crash_and_return(index)?;
+            self.crash_and_restart(index)?;
             if self.members[index].process.is_none() {
                 self.invariants.counters.hit("crashes in the midst of an output");
                 return Ok(());
@@ -231,9 +231,9 @@ impl World {
             let detail = format!("member {} sends {} to {}", index + 1, brief(&send.message), send.to);
             return Err(Violation::new("messages go to other members", detail));
         }
-        self.invariants.leaves(identity, &send.message)?;
-        if let Some(guard) = self.guards_log(index) {
-            self.invariants.is_guarded(identity, &send.message, guard)?;
+        self.invariants.check_sent_message(identity, &send.message)?;
+        if let Some(guard) = self.mirror_log(index) {
+            self.invariants.check_ack_is_mirrored(identity, &send.message, guard)?;
         }
         let [first, second] = self.network.arrivals(&mut self.dice, index, to);
         if let Some(delay) = second {
@@ -273,7 +273,7 @@ impl World {
         }
         process.flushing = false;
         if self.unsafe_now && self.media_dice.chance(self.plan.medium.crash_in_flush) {
-            self.crash_and_return(index)?;
+            self.crash_and_restart(index)?;
             if !self.is_running(index, run) {
                 self.invariants.counters.hit("crashes in the midst of a flush");
                 return Ok(());
@@ -288,7 +288,7 @@ impl World {
         };
         records.iter().try_for_each(|record| self.invariants.durable(holder, record))?;
         if self.unsafe_now && self.dice.chance(self.plan.store.crash_at_flush) {
-            self.crash_and_return(index)?;
+            self.crash_and_restart(index)?;
             if !self.is_running(index, run) {
                 self.invariants.counters.hit("crashes between flush and send");
                 return Ok(());
@@ -339,7 +339,7 @@ fn message_code(message: &Message) -> u64 {
     }
 }
 
-fn input_brief(input: &Input) -> String {
+fn describe_input(input: &Input) -> String {
     match input {
         Input::Tick => "tick".to_owned(),
         Input::Message { from, message, .. } => {

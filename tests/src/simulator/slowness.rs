@@ -9,7 +9,7 @@ use super::plan::{Plan, Workload};
 use super::world::World;
 
 /// The share of runs without locks that are slow, per million. The lock workload's leases are too short for slow runs.
-const SLOW_RUNS: u64 = 250_000;
+const SLOW_RUNS_PER_MILLION: u64 = 250_000;
 /// Ranges for the longest flush and the longest message delay, in µs.
 const FLUSH_US: (u64, u64) = (100_000, 2_000_000);
 const DELAY_US: (u64, u64) = (50_000, 1_000_000);
@@ -46,7 +46,7 @@ impl Plan {
     /// Makes some plans slow.
     pub(crate) fn draw_slowness(&mut self, seed: u64) {
         let mut dice = Dice::new(seed.rotate_left(41));
-        if self.workload == Workload::Locks || !dice.chance(SLOW_RUNS) {
+        if self.workload == Workload::Locks || !dice.chance(SLOW_RUNS_PER_MILLION) {
             return;
         }
         let (has_slow_disks, has_slow_links) = *dice.pick(&[(true, false), (false, true), (true, true)]);
@@ -83,10 +83,10 @@ impl World {
     /// Once the other faults have ended, checks that the slow cluster is available, and then ends the slowness.
     pub(crate) fn serve_while_slow(&mut self) -> Check {
         let Some(slowness) = self.slowness else { return Ok(()) };
-        self.start_whole();
-        self.expect_within(slowness.time_for(RECOVERY_STEPS), "a slow cluster serves", World::is_in_order)?;
+        self.start_all_listed();
+        self.expect_within(slowness.time_for(RECOVERY_STEPS), "a slow cluster serves", World::is_healthy)?;
         self.expect_commits(slowness)?;
-        if let Some(view) = self.end_primary()? {
+        if let Some(view) = self.kill_primary()? {
             self.invariants.counters.hit("failovers of slow clusters");
             self.expect_within(slowness.time_for(FAIL_OVER_STEPS), "a slow cluster replaces its primary", |world| {
                 world.serving().is_some() && world.invariants.last_view().is_some_and(|last| last.number > view)
@@ -98,17 +98,17 @@ impl World {
     }
 
     fn expect_commits(&mut self, slowness: Slowness) -> Check {
-        let goal = self.invariants.ledger.top().op + PROOF_OPS;
+        let goal = self.invariants.ledger.last_committed().op + PROOF_OPS;
         self.expect_within(slowness.time_for(FAIL_OVER_STEPS), "a slow cluster commits", |world| {
-            world.invariants.ledger.top().op >= goal
+            world.invariants.ledger.last_committed().op >= goal
         })
     }
 
     /// Terminates the primary's process if the cluster tolerates that, and returns its view number.
-    fn end_primary(&mut self) -> Result<Option<u64>, Violation> {
+    fn kill_primary(&mut self) -> Result<Option<u64>, Violation> {
         let view = self.invariants.last_view().filter(|view| view.tolerated_failures() > 0).map(|view| view.number);
         let (Some(view), Some(primary)) = (view, self.serving()) else { return Ok(None) };
-        if !self.is_in_order() || self.is_changing() {
+        if !self.is_healthy() || self.is_changing() {
             return Ok(None);
         }
         self.crash(primary)?;

@@ -10,13 +10,13 @@ use std::sync::Arc;
 use nvm_log::sim::{Sim, SimDisk};
 use nvm_log::{Backend, FlushProofMode, Outcome, SkippedFrames};
 use rsm::storage::{
-    Contents, Damaged, RecordStore, RecordWriter, WriterEvent, contents, identity_of, read_skipped, stored_state,
+    Contents, Damaged, RecordStore, RecordWriter, WriterEvent, contents, read_skipped, stored_state, to_log_identity,
 };
 use rsm::{Control, Entry, Identity, Record, RecordNumber, StoredState, Viewstamp};
 
 use super::damage::Places;
 use super::dice::Dice;
-use super::image::{Image, last_of};
+use super::image::{Image, last_viewstamp};
 use super::medium_plan::{Durability, MediumPlan};
 use super::mutation::{Bug, Mutation};
 use super::note_file::NoteFile;
@@ -162,10 +162,10 @@ impl Store {
         };
         let disk = SimDisk::forgetful(plan.unit_bytes);
         disk.set_boot_id([1; 16]);
-        disk.set_gathers(plan.unit_bytes >= SECTOR_BYTES);
+        disk.set_coalescing(plan.unit_bytes >= SECTOR_BYTES);
         let flushes_per_line = if plan.unit_bytes >= SECTOR_BYTES { 1 } else { MEMORY_LINE_FLUSHES };
         let salt = identity.incarnation.0 as u64;
-        let formatted = nvm_log::Store::format_on(disk.media(), &options, identity_of(identity), salt);
+        let formatted = nvm_log::Store::format_on(disk.media(), &options, to_log_identity(identity), salt);
         drop(formatted.expect("an empty simulated medium takes a store"));
         let (store, recovery) = nvm_log::Store::open_on(disk.media(), &options).expect("it was formatted just now");
         Store {
@@ -261,7 +261,7 @@ impl Store {
         assert_eq!(self.reported_token, self.durable_token + count as u64, "all that was written is reported");
         self.durable_token = self.reported_token;
         let flushed: Vec<(RecordNumber, Record)> = self.pending.drain(..count).collect();
-        let records = self.without_given_up(flushed);
+        let records = self.without_abandoned_snapshots(flushed);
         self.last_flushes.push_back(records.clone());
         while self.last_flushes.len() > self.flushes_per_line {
             for record in self.last_flushes.pop_front().into_iter().flatten() {
@@ -298,7 +298,7 @@ impl Store {
     }
 
     /// Removes the records of snapshots that did not fit on the disk, starting from the rejected part.
-    fn without_given_up(&mut self, records: Vec<(RecordNumber, Record)>) -> Vec<Record> {
+    fn without_abandoned_snapshots(&mut self, records: Vec<(RecordNumber, Record)>) -> Vec<Record> {
         let refused = std::mem::take(&mut self.refused);
         let counts = |(token, record): &(RecordNumber, Record)| {
             let is_refused = refused.contains(token);
@@ -334,7 +334,7 @@ impl Store {
             drop(self.write(begun, waiting));
         }
         let pending = std::mem::take(&mut self.pending).into();
-        self.pending = (1..).zip(self.without_given_up(pending)).collect();
+        self.pending = (1..).zip(self.without_abandoned_snapshots(pending)).collect();
         let writer = self.writer.take().expect("a process has its store open");
         if end == End::Clean && written.is_ok() {
             drop(writer.close());
@@ -396,10 +396,10 @@ impl Store {
         let Some(Damaged { recovered, .. }) = self.damaged() else { return Some(Vec::new()) };
         let covered = recovered.snapshot.as_ref().map_or(0, |image| image.viewstamp.op);
         let begin = recovered.entries.first().map_or(covered, |first| first.previous.op.min(covered));
-        let is_lost = |entry: &&Arc<Entry>| entry.viewstamp.op > begin && !self.has_whole(entry.viewstamp);
+        let is_lost = |entry: &&Arc<Entry>| entry.viewstamp.op > begin && !self.has_intact_entry(entry.viewstamp);
         let lost: Vec<_> = self.durable.entries.iter().filter(is_lost).map(|entry| entry.viewstamp).collect();
         let first = lost.first()?;
-        let goes_on = self.durable.start().op <= covered && self.has_whole(self.durable.last());
+        let goes_on = self.durable.start().op <= covered && self.has_intact_entry(self.durable.last());
         (goes_on && self.has_room_from(*first)).then_some(lost)
     }
 
@@ -413,7 +413,7 @@ impl Store {
     }
 
     /// Whether the log contains this entry intact.
-    pub(crate) fn has_whole(&self, viewstamp: Viewstamp) -> bool {
+    pub(crate) fn has_intact_entry(&self, viewstamp: Viewstamp) -> bool {
         match self.damaged() {
             Some(Damaged { recovered, .. }) => recovered.entries.iter().any(|entry| entry.viewstamp == viewstamp),
             None => self.durable.holds(viewstamp),
@@ -439,7 +439,7 @@ impl Store {
     }
 
     /// Whether some of the damage from [`Store::rot`] may remain.
-    pub(crate) fn is_rotten(&self) -> bool {
+    pub(crate) fn may_have_bit_rot(&self) -> bool {
         self.is_rotten
     }
 
@@ -481,8 +481,9 @@ impl Store {
             recovery.outcome = Outcome::Clean;
         }
         self.skipped = recovery.skipped.clone();
-        let checked =
-            |found: Contents| found.checked_with(self.note.content).completed_if_damaged(|| self.skipped_entries());
+        let checked = |found: Contents| {
+            found.check_against_note(self.note.content).add_skipped_if_damaged(|| self.skipped_entries())
+        };
         let found = match contents(recovery, self.identity.member).map(checked) {
             Ok(Contents::Whole(found)) => found,
             Ok(Contents::Damaged(damaged)) => {
@@ -511,7 +512,7 @@ impl Store {
     ) -> Result<Reopened, Unusable> {
         let mut whole = found.clone();
         whole.entries.splice(..0, self.skipped_entries());
-        let start = whole.entries.first().map_or(last_of(&whole), |first| first.previous);
+        let start = whole.entries.first().map_or(last_viewstamp(&whole), |first| first.previous);
         let reading = match found.skipped {
             Some(skipped) if skipped.previous == start => Reading::FromIndex,
             Some(_) => Reading::PastDamage,
@@ -519,7 +520,7 @@ impl Store {
             None => Reading::Everything,
         };
 
-        let (durable, records) = self.explain(&whole)?;
+        let (durable, records) = self.match_image(&whole)?;
         let fell_back = durable.snapshot != found.snapshot;
         let lost = self.pending.len() - records.len();
         let (durable, released) = durable.completed(&whole);
@@ -564,7 +565,7 @@ impl Store {
     }
 
     /// Finds the matching image, and the records that became durable without having been reported.
-    fn explain(&self, found: &StoredState) -> Result<(Image, Vec<Record>), Unusable> {
+    fn match_image(&self, found: &StoredState) -> Result<(Image, Vec<Record>), Unusable> {
         let pending = || self.pending.iter().map(|(_, record)| record);
         if let Some((image, count)) = latest_match(&self.durable, pending(), found, self.is_damaged) {
             return Ok((image, pending().take(count).cloned().collect()));
@@ -572,7 +573,7 @@ impl Store {
         let may_be_lazy = self.lost_power || self.flushes_per_line > 1;
         let is_lazy = may_be_lazy && self.options.witness == FlushProofMode::Lazy;
         let noted = self.note.content.map(|note| note.entry).filter(|entry| entry.view == self.durable.view());
-        let is_proven = noted.is_some_and(|entry| last_of(found) < entry);
+        let is_proven = noted.is_some_and(|entry| last_viewstamp(found) < entry);
         let doubtful = self.is_damaged && !is_proven && (is_lazy || self.is_flush_proof_lost);
         let last = self.last_flushes.iter().flatten().chain(pending());
         if doubtful && latest_match(&self.before_last_flushes, last, found, true).is_some() {
@@ -583,7 +584,7 @@ impl Store {
              control {:?}; {} records were under way",
             self.first_difference(found),
             found.entries.len(),
-            last_of(found),
+            last_viewstamp(found),
             found.snapshot.as_ref().map(|image| image.viewstamp),
             found.control,
             self.durable.entries.len(),
@@ -655,10 +656,10 @@ fn latest_match<'a>(
     damaged: bool,
 ) -> Option<(Image, usize)> {
     let mut image = from.clone();
-    let mut matched = image.is_what(found, damaged).then(|| (image.clone(), 0));
+    let mut matched = image.matches_stored(found, damaged).then(|| (image.clone(), 0));
     for (index, record) in records.enumerate() {
         image.apply(record).expect("it fitted when it was asked for");
-        if image.is_what(found, damaged) {
+        if image.matches_stored(found, damaged) {
             matched = Some((image.clone(), index + 1));
         }
     }

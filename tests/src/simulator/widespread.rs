@@ -12,17 +12,17 @@ use super::store_losses;
 use super::world::World;
 
 /// Probability per million that a medium stays undamaged.
-const SPARED: u64 = 200_000;
+const UNDAMAGED_CHANCE: u64 = 200_000;
 
 impl World {
     /// Crashes all members and damages their media.
-    pub(crate) fn damage_many(&mut self) -> Check {
-        if self.plan.medium.durability != Durability::Durable || !self.are_all_whole() {
+    pub(crate) fn crash_and_damage_all(&mut self) -> Check {
+        if self.plan.medium.durability != Durability::Durable || !self.are_all_stores_intact() {
             return Ok(());
         }
-        (0..self.members.len()).try_for_each(|index| self.crash_and_return(index))?;
+        (0..self.members.len()).try_for_each(|index| self.crash_and_restart(index))?;
         for index in 0..self.members.len() {
-            if !self.media_dice.chance(SPARED) {
+            if !self.media_dice.chance(UNDAMAGED_CHANCE) {
                 self.damage_if_tolerated(index)?;
             }
         }
@@ -32,12 +32,12 @@ impl World {
     }
 
     /// Whether all voters' stores are intact.
-    fn are_all_whole(&self) -> bool {
+    fn are_all_stores_intact(&self) -> bool {
         let Some(view) = self.invariants.last_view() else { return false };
         if self.is_changing() {
             return false;
         }
-        view.voters().all(|slot| store_losses::is_whole(&self.members[slot.member.0 as usize - 1], Some(view)))
+        view.voters().all(|slot| store_losses::has_intact_store(&self.members[slot.member.0 as usize - 1], Some(view)))
     }
 
     /// Damages a stopped member's medium, unless that would exceed what the cluster tolerates.
@@ -49,7 +49,7 @@ impl World {
         store.damage(|disk| place = damage::damage(disk, &mut self.media_dice));
         match store.reopen(0, &mut self.media_dice) {
             // Another log may need an entry that only this member's snapshot still covers.
-            Ok(reopened) if self.is_tolerated() => {
+            Ok(reopened) if self.is_damage_repairable() => {
                 self.invariants.counters.hit("damage that cost nothing");
                 return self.reopened(index, reopened);
             }
@@ -57,7 +57,7 @@ impl World {
                 let detail = format!("member {}, {place}: {line}", index + 1);
                 return Err(Violation::new("damage is always noticed", detail));
             }
-            Err(Unusable::Damaged(ops)) if self.is_tolerated() => {
+            Err(Unusable::Damaged(ops)) if self.is_damage_repairable() => {
                 self.trace.note(self.now, [17, index as u64, 0], || {
                     format!("member {}, with others: {place}; it lost ops {ops}", index + 1)
                 });
@@ -70,7 +70,7 @@ impl World {
     }
 
     /// Whether the members can repair what their logs lost.
-    fn is_tolerated(&self) -> bool {
+    fn is_damage_repairable(&self) -> bool {
         let Some(view) = self.invariants.last_view() else { return false };
         let stores = || self.members.iter().map(|member| &member.store);
         let mut given_up = 0;
@@ -78,7 +78,7 @@ impl World {
         for store in stores() {
             match store.lost_entries() {
                 Some(lost) => {
-                    is_all_somewhere &= lost.iter().all(|entry| stores().any(|other| other.has_whole(*entry)));
+                    is_all_somewhere &= lost.iter().all(|entry| stores().any(|other| other.has_intact_entry(*entry)));
                 }
                 None => given_up += 1,
             }

@@ -18,7 +18,7 @@ use super::member::Member;
 use super::mutation::Mutation;
 use super::network::Network;
 use super::plan::{Plan, Workload};
-use super::ring::Pair;
+use super::ring::RingState;
 use super::scenarios::Scenario;
 use super::short_pauses::Victims;
 use super::slowness::Slowness;
@@ -218,7 +218,7 @@ impl World {
                     let Reverse(next) = self.queue.pop().expect("it was just seen");
                     self.now = next.at;
                     self.events += 1;
-                    self.happen(next.event)?;
+                    self.handle_event(next.event)?;
                 }
                 _ => {
                     self.now = end;
@@ -228,7 +228,7 @@ impl World {
         }
     }
 
-    fn happen(&mut self, event: Event) -> Check {
+    fn handle_event(&mut self, event: Event) -> Check {
         match event {
             Event::Tick(index, run) => self.on_tick(index, run),
             Event::Wake(index, run) => return self.on_wake(index, run),
@@ -246,11 +246,11 @@ impl World {
             }
             Event::Flushed(index, run, token) => return self.on_flushed(index, run, token),
             Event::Arrive { to, cluster, from, message } => {
-                if !self.tell_repair(to, from, &message)? {
+                if !self.deliver_to_repair(to, from, &message)? {
                     self.deliver(to, Input::Message { cluster, from, message });
                 }
             }
-            Event::Mend(index, run) => return self.on_mend(index, run),
+            Event::Mend(index, run) => return self.on_repair_timer(index, run),
             Event::Scrub(index, run) => return self.on_scrub(index, run),
             Event::ReadSkipped(index, run, skipped) => return self.on_read_skipped(index, run, &skipped),
             Event::Start(index) => return self.on_start(index),
@@ -307,7 +307,7 @@ impl World {
         if !self.is_running(index, run) {
             return;
         }
-        self.look_at_list();
+        self.check_member_list();
         self.deliver(index, Input::Tick);
         let Some(process) = &self.members[index].process else { return };
         let pause = process.paused_until.saturating_sub(self.now);
@@ -328,7 +328,7 @@ impl World {
     /// Starts a process from the store's contents.
     pub(crate) fn start(&mut self, index: usize) -> Check {
         let Member { store, pair, .. } = &self.members[index];
-        if store.damaged().is_some() || pair.as_ref().is_some_and(Pair::is_lost) {
+        if store.damaged().is_some() || pair.as_ref().is_some_and(RingState::is_lost) {
             self.runs += 1;
             self.begin_repair(index, self.runs);
             return Ok(());

@@ -13,7 +13,7 @@ use crate::lab::{Checked, Failure, wrong};
 
 const LOCK: &str = "leader";
 const LEASE: Duration = Duration::from_secs(10);
-const SEEN_MAX: Duration = Duration::from_secs(20);
+const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How a leadership ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,14 +41,14 @@ impl Seen {
 }
 
 /// A value and when a follower saw it.
-type Sight = (String, Instant);
+type Sighting = (String, Instant);
 
 /// Changes the leader `rounds` times while `followers` clients watch.
 ///
 /// # Errors
 /// Fails if a client fails, or if a follower misses a leader.
 pub async fn leaders(endpoints: &[String], followers: usize, rounds: usize, end: End) -> Checked<Seen> {
-    let (sender, mut sights) = mpsc::unbounded_channel::<Sight>();
+    let (sender, mut sights) = mpsc::unbounded_channel::<Sighting>();
     let mut watching = Vec::new();
     for _ in 0..followers {
         let client = connect(endpoints, "follower").await?;
@@ -57,7 +57,7 @@ pub async fn leaders(endpoints: &[String], followers: usize, rounds: usize, end:
     let mut leader = connect(endpoints, "leader").await?;
     let mut guard = leader.acquire(LOCK, Mode::Exclusive).await?;
     guard.publish("0").await.map_err(|error| Failure::Wrong(error.to_string()))?;
-    all_see("0", followers, &mut sights).await?;
+    wait_until_all_see("0", followers, &mut sights).await?;
     let mut times = Vec::new();
     for round in 1..=rounds {
         let next = connect(endpoints, "leader").await?;
@@ -74,7 +74,7 @@ pub async fn leaders(endpoints: &[String], followers: usize, rounds: usize, end:
             End::Resigns => drop(guard),
             End::Dies => leader.abandon_now().await?,
         }
-        times.extend(all_see(&value, followers, &mut sights).await?.into_iter().map(|at| at - began));
+        times.extend(wait_until_all_see(&value, followers, &mut sights).await?.into_iter().map(|at| at - began));
         let elected = elected.await.map_err(|_| Failure::Wrong("the candidate panicked".into()))?;
         guard = elected.map_err(Failure::Wrong)?;
         leader = next;
@@ -88,7 +88,7 @@ async fn connect(endpoints: &[String], name: &str) -> Checked<LockClient> {
     Ok(LockClient::builder(endpoints).name(name).lease(LEASE).connect().await?)
 }
 
-async fn follow(client: LockClient, sights: mpsc::UnboundedSender<Sight>) {
+async fn follow(client: LockClient, sights: mpsc::UnboundedSender<Sighting>) {
     let mut watch = client.watch(LOCK);
     while let Ok(event) = watch.next().await {
         let values: Vec<String> = match event {
@@ -111,10 +111,14 @@ async fn follow(client: LockClient, sights: mpsc::UnboundedSender<Sight>) {
 }
 
 /// Waits until every follower has seen this value, and returns the times at which they saw it.
-async fn all_see(value: &str, followers: usize, sights: &mut mpsc::UnboundedReceiver<Sight>) -> Checked<Vec<Instant>> {
+async fn wait_until_all_see(
+    value: &str,
+    followers: usize,
+    sights: &mut mpsc::UnboundedReceiver<Sighting>,
+) -> Checked<Vec<Instant>> {
     let mut times = Vec::new();
     while times.len() < followers {
-        match tokio::time::timeout(SEEN_MAX, sights.recv()).await {
+        match tokio::time::timeout(VISIBILITY_TIMEOUT, sights.recv()).await {
             Ok(Some((seen, at))) if seen == value => times.push(at),
             Ok(Some(_)) => {}
             _ => return wrong(format!("{} of {followers} followers saw leader {value}", times.len())),

@@ -12,9 +12,9 @@ const PREFIX: &str = "stream/";
 const LEASE: Duration = Duration::from_secs(30);
 /// The number of clients that cause changes, and the number of locks that each acquires at once.
 const CLIENTS: usize = 4;
-const AT_ONCE: usize = 32;
+const LOCKS_PER_CLIENT: usize = 32;
 /// Timeout for the next event.
-const EVENT_MAX: Duration = Duration::from_secs(60);
+const EVENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What the watcher received.
 #[derive(Clone, Copy, Debug, Default)]
@@ -39,7 +39,7 @@ pub async fn stream(cluster: &mut Cluster, changes: u64, kills: u64) -> Checked<
     let mut causing = Vec::new();
     for number in 0..CLIENTS {
         let client = LockClient::builder(&endpoints).name("stream").lease(LEASE).connect().await?;
-        for task in 0..AT_ONCE {
+        for task in 0..LOCKS_PER_CLIENT {
             let client = client.clone();
             let stop = Arc::clone(&stop);
             causing.push(tokio::spawn(cause_changes(client, format!("{PREFIX}{number}/{task}"), stop)));
@@ -56,7 +56,7 @@ pub async fn stream(cluster: &mut Cluster, changes: u64, kills: u64) -> Checked<
             killed += 1;
             replace_primary(cluster).await?;
         }
-        take(&mut watch, &mut state, &mut streamed).await?;
+        check_next_event(&mut watch, &mut state, &mut streamed).await?;
     }
     streamed.took = began.elapsed();
     stop.store(true, Ordering::Relaxed);
@@ -64,7 +64,7 @@ pub async fn stream(cluster: &mut Cluster, changes: u64, kills: u64) -> Checked<
         task.await.map_err(|_| Failure::Wrong("a client panicked".into()))?.map_err(Failure::Wrong)?;
     }
     while !state.locks.is_empty() {
-        take(&mut watch, &mut state, &mut streamed).await?;
+        check_next_event(&mut watch, &mut state, &mut streamed).await?;
     }
     let (left, _) = watcher.values_page(PREFIX, None, 1).await?;
     if left.is_empty() { Ok(streamed) } else { wrong(format!("the watcher knows no lock, but {left:?} is held")) }
@@ -78,9 +78,13 @@ async fn cause_changes(client: LockClient, name: String, stop: Arc<AtomicBool>) 
 }
 
 /// Takes the next event, and checks that it may come next.
-async fn take(watch: &mut lock_client::Watch, state: &mut WatchedState, streamed: &mut Streamed) -> Checked<()> {
-    let next = tokio::time::timeout(EVENT_MAX, watch.next()).await;
-    match next.map_err(|_| Failure::Wrong(format!("no change within {EVENT_MAX:?}")))?? {
+async fn check_next_event(
+    watch: &mut lock_client::Watch,
+    state: &mut WatchedState,
+    streamed: &mut Streamed,
+) -> Checked<()> {
+    let next = tokio::time::timeout(EVENT_TIMEOUT, watch.next()).await;
+    match next.map_err(|_| Failure::Wrong(format!("no change within {EVENT_TIMEOUT:?}")))?? {
         WatchEvent::State(new) if new.op < state.op => wrong(format!("op {} follows op {}", new.op, state.op)),
         WatchEvent::State(new) => {
             streamed.states += 1;
@@ -88,7 +92,9 @@ async fn take(watch: &mut lock_client::Watch, state: &mut WatchedState, streamed
             Ok(())
         }
         WatchEvent::Change(event) if event.op < state.op => wrong(format!("{event:?} follows op {}", state.op)),
-        WatchEvent::Change(event) if !is_next(&event, state) => wrong(format!("a change before {event:?} is missing")),
+        WatchEvent::Change(event) if !is_valid_next_event(&event, state) => {
+            wrong(format!("a change before {event:?} is missing"))
+        }
         WatchEvent::Change(event) => {
             streamed.changes += 1;
             state.apply(&event);
@@ -100,7 +106,7 @@ async fn take(watch: &mut lock_client::Watch, state: &mut WatchedState, streamed
 
 /// Whether this change may come next: a lock can only be granted if it is free, and only released if it is held. Each
 /// lock has just one user.
-fn is_next(event: &LockEvent, state: &WatchedState) -> bool {
+fn is_valid_next_event(event: &LockEvent, state: &WatchedState) -> bool {
     let is_held = state.locks.get(&event.name).is_some_and(|lock| !lock.holders.is_empty());
     match event.change {
         LockChange::Granted(_) => !is_held,

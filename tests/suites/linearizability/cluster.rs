@@ -30,7 +30,7 @@ const OPERATIONS: u64 = 60;
 /// Delay before a client tries all members again.
 const PAUSE: Duration = Duration::from_millis(10);
 /// Timeout for an answer, after which the outcome is unknown.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 type Recorded = Vec<(u64, Operation<String>)>;
 
@@ -49,7 +49,7 @@ impl Cluster {
         let mut cluster = Cluster { dir, peers: BTreeMap::new(), members, handles: watch::Sender::default() };
         let mut listeners = Vec::new();
         for id in 1..=3 {
-            let peers = free().await;
+            let peers = bind_free_port().await;
             cluster.peers.insert(id, address(&peers));
             listeners.push((id, peers));
         }
@@ -123,7 +123,7 @@ async fn bind_again(endpoint: &Endpoint) -> Listener {
     }
 }
 
-async fn free() -> Listener {
+async fn bind_free_port() -> Listener {
     Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("bound")
 }
 
@@ -173,7 +173,7 @@ impl Client {
         loop {
             let handles: Vec<Handle> = self.handles.borrow().values().cloned().collect();
             for handle in handles {
-                match tokio::time::timeout(ANSWER_MAX, handle.submit(line.into(), false)).await {
+                match tokio::time::timeout(ANSWER_TIMEOUT, handle.submit(line.into(), false)).await {
                     Ok(Ok(answer)) => return Some(String::from_utf8_lossy(&answer).into_owned()),
                     Ok(Err(Rejection::Unknown)) | Err(_) => return None,
                     Ok(Err(_)) => {}
@@ -184,7 +184,7 @@ impl Client {
     }
 }
 
-async fn crashes(dir: &Path) -> History<u64, String> {
+async fn record_history_with_crashes(dir: &Path) -> History<u64, String> {
     let mut cluster = Cluster::start(dir).await;
     let (stop, stops) = watch::channel(false);
     let (answered, mut answers) = watch::channel(0);
@@ -217,7 +217,7 @@ fn answers_are_linearizable_while_primaries_crash() {
     let dir = tempfile::tempdir().expect("a directory");
     let runtime = plumeria_tests::program::runtime().expect("a runtime");
     runtime.block_on(async {
-        let history = tokio::time::timeout(DEADLINE, crashes(dir.path())).await.expect("in time");
+        let history = tokio::time::timeout(DEADLINE, record_history_with_crashes(dir.path())).await.expect("in time");
         assert!(history.len() as u64 >= (CRASHES + 1) * OPERATIONS, "{} operations", history.len());
         println!("{} operations", history.len());
         check(&history).unwrap_or_else(|violation| panic!("{violation}"));

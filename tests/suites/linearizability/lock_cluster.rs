@@ -18,13 +18,13 @@ const CLIENTS: u64 = 6;
 const LOCKS: u64 = 2;
 const LEASE: Duration = Duration::from_secs(5);
 /// Operators release this lock by force.
-const FORCED: &str = "lock/0";
+const FORCE_RELEASED_LOCK: &str = "lock/0";
 /// Number of grants between two events.
 const GRANTS: u64 = 200;
 const DEADLINE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Default)]
-struct Course {
+struct SharedState {
     recorder: Recorder,
     grants: Arc<AtomicU64>,
     forced: Arc<AtomicU64>,
@@ -33,7 +33,7 @@ struct Course {
 
 /// A user with its own client, which runs until it is stopped.
 struct User {
-    course: Course,
+    course: SharedState,
     client: LockClient,
     chance: Pcg64Mcg,
 }
@@ -98,12 +98,13 @@ impl User {
 
     /// Releases a lock by force, whether or not it is in use.
     fn force(&mut self) {
-        let Ok(entry) = block_on(self.client.inspect(FORCED)) else { return };
+        let Ok(entry) = block_on(self.client.inspect(FORCE_RELEASED_LOCK)) else { return };
         let Some(holder) = entry.holders.first() else { return };
         let now = self.chance.next_u64().is_multiple_of(2);
         let action = Action::ForceRelease { token: holder.token.0, now };
-        let call = self.course.recorder.call(FORCED, SessionId(0), action);
-        let force = ForceRelease { name: LockName::new(FORCED).expect("a name"), token: holder.token, now };
+        let call = self.course.recorder.call(FORCE_RELEASED_LOCK, SessionId(0), action);
+        let force =
+            ForceRelease { name: LockName::new(FORCE_RELEASED_LOCK).expect("a name"), token: holder.token, now };
         // If the answer lists no ended grant, an earlier attempt at this call may have ended it and lost its answer.
         // The outcome is then unknown.
         if block_on(self.client.force_release(force)).is_ok_and(|ended| !ended.is_empty()) {
@@ -113,7 +114,7 @@ impl User {
     }
 
     /// Acquires a lock, and abandons the session without releasing it.
-    fn dies(self) {
+    fn die_holding_lock(self) {
         let call = self.course.recorder.acquire("lock/0", self.session(), Mode::Exclusive);
         let guard = block_on(self.client.acquire("lock/0", Mode::Exclusive)).expect("granted");
         let held = call.granted(guard.token());
@@ -123,7 +124,7 @@ impl User {
     }
 }
 
-impl Course {
+impl SharedState {
     fn user(&self, endpoints: &[String], number: u64) -> User {
         let builder = LockClient::builder(endpoints.iter().cloned()).lease(LEASE).name(format!("user-{number}"));
         let client = block_on(builder.connect()).expect("connected");
@@ -148,7 +149,7 @@ impl Course {
     }
 }
 
-async fn run(server: &Path, course: &Course) -> Checked<()> {
+async fn run(server: &Path, course: &SharedState) -> Checked<()> {
     let mut cluster = Cluster::start(server, 3)?;
     cluster.agree_on_any_view().await?;
     let endpoints = cluster.endpoints();
@@ -157,7 +158,7 @@ async fn run(server: &Path, course: &Course) -> Checked<()> {
     let killed = cluster.agree_on_any_view().await?;
     cluster.stop(killed.primary, Blow::Kill).await?;
     cluster.agree(&views(killed.view + 1..=u64::MAX, (1..=3).filter(|id| *id != killed.primary))).await?;
-    let dying = course.spawn(&endpoints, CLIENTS, User::dies);
+    let dying = course.spawn(&endpoints, CLIENTS, User::die_holding_lock);
     course.progress().await;
     cluster.launch(killed.primary)?;
     course.progress().await;
@@ -170,7 +171,7 @@ async fn run(server: &Path, course: &Course) -> Checked<()> {
 
 /// Records the history of one run.
 fn history() -> History {
-    let course = Course::default();
+    let course = SharedState::default();
     let server = Path::new(env!("CARGO_BIN_EXE_lock-server-under-test"));
     let runtime = plumeria_tests::program::runtime().expect("a runtime");
     runtime.block_on(run(server, &course)).unwrap_or_else(|failure| panic!("{failure}"));

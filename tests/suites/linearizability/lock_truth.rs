@@ -30,7 +30,7 @@ struct Guard {
 
 /// One lock and everything around it.
 #[derive(Debug)]
-pub(super) struct Truth {
+pub(super) struct SimulatedLock {
     view: View,
     chance: Pcg64Mcg,
     now: u64,
@@ -55,12 +55,12 @@ pub(super) struct Truth {
     pub(super) ends: Vec<(u64, u64, Option<u64>)>,
 }
 
-impl Truth {
+impl SimulatedLock {
     /// Runs `steps` steps. On average, a client dies once every `60 * rare` steps.
-    pub(super) fn run(seed: u64, view: View, steps: u64, rare: u64) -> Truth {
+    pub(super) fn run(seed: u64, view: View, steps: u64, rare: u64) -> SimulatedLock {
         let users_of_each = if view == View::Users { 2 } else { 1 };
         let users = (0..CLIENTS * users_of_each).map(|user| (1 + (user / users_of_each) as u64, User::Idle));
-        let mut truth = Truth {
+        let mut truth = SimulatedLock {
             view,
             chance: Pcg64Mcg::seed_from_u64(seed),
             now: 0,

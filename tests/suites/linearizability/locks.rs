@@ -7,7 +7,7 @@ use plumeria_tests::linearizability::locks::{
     Action, Answer, CertainViolation, History, Operation, View, Violation, check, check_certain, check_order,
 };
 
-const BOTH: [View; 2] = [View::Service, View::Users];
+const BOTH_VIEWS: [View; 2] = [View::Service, View::Users];
 
 /// Parses the history of one lock, with one operation per line: `FROM..TO SESSION ACTION = ANSWER`. Without `TO` and an
 /// answer, the outcome is unknown. A number is a token.
@@ -56,13 +56,13 @@ fn holder(text: &str) -> (u64, u64, Mode) {
 }
 
 #[track_caller]
-fn expect_right(view: View, text: &str) {
+fn expect_valid(view: View, text: &str) {
     assert_eq!(check(&history(text), view), Ok(()), "{view:?}: {text}");
 }
 
 /// Expects the search to reject the history.
 #[track_caller]
-fn expect_wrong(view: View, text: &str) {
+fn expect_invalid(view: View, text: &str) {
     let verdict = check_order(&history(text), view);
     assert!(verdict.as_ref().is_err_and(|violation| !violation.is_undecided()), "{view:?} {verdict:?}: {text}");
     assert!(check(&history(text), view).is_err());
@@ -70,23 +70,23 @@ fn expect_wrong(view: View, text: &str) {
 
 /// Expects both passes to reject the history.
 #[track_caller]
-fn expect_wrong_at_once(view: View, text: &str) {
-    expect_wrong(view, text);
+fn expect_invalid_in_both_passes(view: View, text: &str) {
+    expect_invalid(view, text);
     let verdict = check_certain(&history(text), view);
     assert!(verdict.is_err(), "{view:?}: the first pass sees nothing: {text}");
 }
 
 #[test]
 fn consecutive_grants_are_valid() {
-    for view in BOTH {
-        expect_right(view, "");
-        expect_right(
+    for view in BOTH_VIEWS {
+        expect_valid(view, "");
+        expect_valid(
             view,
             "0..1 1 exclusive = 5\n 2..3 1 release 5 = ok\n 4..5 2 exclusive = 6\n 6..7 2 release 6 = ok",
         );
-        expect_right(view, "0..9 1 exclusive = 5\n 1..8 2 exclusive = 6\n 7..8 1 release 5 = ok");
-        expect_right(view, "0..1 1 shared = 5\n 2..3 2 shared = 6\n 4..5 1 release 5 = ok\n 5..6 2 release 6 = ok");
-        expect_right(
+        expect_valid(view, "0..9 1 exclusive = 5\n 1..8 2 exclusive = 6\n 7..8 1 release 5 = ok");
+        expect_valid(view, "0..1 1 shared = 5\n 2..3 2 shared = 6\n 4..5 1 release 5 = ok\n 5..6 2 release 6 = ok");
+        expect_valid(
             view,
             "0..9 1 shared = 5\n 0..9 2 shared = 5\n 10..11 1 release 5 = ok\n 12..20 3 exclusive = 7\n 13..14 2 release 5 = ok",
         );
@@ -94,20 +94,20 @@ fn consecutive_grants_are_valid() {
 }
 
 #[test]
-fn a_double_grant_is_refused() {
-    for view in BOTH {
-        expect_wrong_at_once(view, "0..1 1 exclusive = 5\n 2..3 2 exclusive = 6\n 4..5 1 release 5 = ok");
-        expect_wrong_at_once(view, "0..1 1 exclusive = 5\n 0..1 2 exclusive = 6");
-        expect_right(view, "0..1 1 exclusive = 5\n 2..5 2 exclusive = 6\n 4..6 1 release 5 = ok");
+fn a_double_grant_is_rejected() {
+    for view in BOTH_VIEWS {
+        expect_invalid_in_both_passes(view, "0..1 1 exclusive = 5\n 2..3 2 exclusive = 6\n 4..5 1 release 5 = ok");
+        expect_invalid_in_both_passes(view, "0..1 1 exclusive = 5\n 0..1 2 exclusive = 6");
+        expect_valid(view, "0..1 1 exclusive = 5\n 2..5 2 exclusive = 6\n 4..6 1 release 5 = ok");
     }
 }
 
 #[test]
-fn shared_beside_exclusive_is_refused() {
-    for view in BOTH {
-        expect_wrong_at_once(view, "0..1 1 exclusive = 5\n 2..3 2 shared = 6");
-        expect_wrong_at_once(view, "0..1 1 shared = 5\n 2..3 2 exclusive = 6");
-        expect_wrong_at_once(
+fn a_shared_grant_during_an_exclusive_one_is_rejected() {
+    for view in BOTH_VIEWS {
+        expect_invalid_in_both_passes(view, "0..1 1 exclusive = 5\n 2..3 2 shared = 6");
+        expect_invalid_in_both_passes(view, "0..1 1 shared = 5\n 2..3 2 exclusive = 6");
+        expect_invalid_in_both_passes(
             view,
             "0..1 1 shared = 5\n 2..3 2 shared = 6\n 4..5 1 release 5 = ok\n 6..7 3 exclusive = 7",
         );
@@ -115,106 +115,106 @@ fn shared_beside_exclusive_is_refused() {
 }
 
 #[test]
-fn a_token_that_does_not_rise_is_refused() {
-    for view in BOTH {
+fn a_non_increasing_token_is_rejected() {
+    for view in BOTH_VIEWS {
         let first = "0..1 1 exclusive = 5\n 2..3 1 release 5 = ok\n";
-        expect_wrong_at_once(view, &format!("{first} 4..5 2 exclusive = 4"));
-        expect_wrong_at_once(view, &format!("{first} 4..5 2 exclusive = 5"));
-        expect_wrong_at_once(view, &format!("{first} 4..5 2 shared = 5"));
+        expect_invalid_in_both_passes(view, &format!("{first} 4..5 2 exclusive = 4"));
+        expect_invalid_in_both_passes(view, &format!("{first} 4..5 2 exclusive = 5"));
+        expect_invalid_in_both_passes(view, &format!("{first} 4..5 2 shared = 5"));
     }
-    expect_wrong_at_once(View::Service, "0..1 1 shared = 7\n 2..3 2 shared = 5");
-    expect_right(View::Users, "0..1 1 shared = 7\n 2..3 2 shared = 5");
-    expect_wrong_at_once(View::Users, "0..1 1 shared = 7\n 2..3 1 release 7 = ok\n 4..5 1 shared = 5");
+    expect_invalid_in_both_passes(View::Service, "0..1 1 shared = 7\n 2..3 2 shared = 5");
+    expect_valid(View::Users, "0..1 1 shared = 7\n 2..3 2 shared = 5");
+    expect_invalid_in_both_passes(View::Users, "0..1 1 shared = 7\n 2..3 1 release 7 = ok\n 4..5 1 shared = 5");
 }
 
 #[test]
 fn a_session_serves_its_next_user_only_from_its_cached_grant() {
     let again = "0..1 1 exclusive = 5\n 2..3 1 release 5 = ok\n 4..5 1 exclusive = 5\n 6..7 1 release 5 = ok";
-    expect_right(View::Users, again);
-    expect_wrong_at_once(View::Service, again);
+    expect_valid(View::Users, again);
+    expect_invalid_in_both_passes(View::Service, again);
     let between = "0..1 1 exclusive = 5\n 2..3 1 release 5 = ok\n 4..5 2 exclusive = 6\n 6..7 2 release 6 = ok\n";
-    expect_wrong_at_once(View::Users, &format!("{between} 8..9 1 exclusive = 5"));
+    expect_invalid_in_both_passes(View::Users, &format!("{between} 8..9 1 exclusive = 5"));
     let shared = "0..1 1 exclusive = 5\n 2..3 1 release 5 = ok\n 4..5 2 shared = 6\n";
-    expect_right(View::Users, &format!("{shared} 6..7 1 shared = 5"));
-    expect_wrong_at_once(View::Users, &format!("{shared} 6..7 2 release 6 = ok\n 8..9 1 exclusive = 5"));
+    expect_valid(View::Users, &format!("{shared} 6..7 1 shared = 5"));
+    expect_invalid_in_both_passes(View::Users, &format!("{shared} 6..7 2 release 6 = ok\n 8..9 1 exclusive = 5"));
 }
 
 #[test]
 fn local_users_of_one_session_exclude_each_other_too() {
-    expect_right(View::Users, "0..1 1 shared = 5\n 2..3 1 shared = 5\n 4..5 1 release 5 = ok\n 6..7 1 release 5 = ok");
-    expect_wrong_at_once(View::Users, "0..1 1 exclusive = 5\n 2..3 1 exclusive = 5");
-    expect_wrong_at_once(View::Users, "0..1 1 shared = 5\n 2..3 1 exclusive = 5\n 4..5 1 release 5 = ok");
-    expect_wrong(View::Service, "0..1 1 shared = 5\n 2..3 1 shared = 6");
+    expect_valid(View::Users, "0..1 1 shared = 5\n 2..3 1 shared = 5\n 4..5 1 release 5 = ok\n 6..7 1 release 5 = ok");
+    expect_invalid_in_both_passes(View::Users, "0..1 1 exclusive = 5\n 2..3 1 exclusive = 5");
+    expect_invalid_in_both_passes(View::Users, "0..1 1 shared = 5\n 2..3 1 exclusive = 5\n 4..5 1 release 5 = ok");
+    expect_invalid(View::Service, "0..1 1 shared = 5\n 2..3 1 shared = 6");
 }
 
 #[test]
-fn a_group_granted_by_one_op_shares_its_token_and_an_exclusive_one_never_does() {
-    for view in BOTH {
-        expect_right(view, "0..9 1 shared = 5\n 10..11 2 shared = 5");
-        expect_wrong(view, "0..9 1 shared = 5\n 10..11 1 release 5 = ok\n 12..13 2 exclusive = 5");
+fn shared_grants_from_one_op_share_a_token_but_exclusive_grants_never_do() {
+    for view in BOTH_VIEWS {
+        expect_valid(view, "0..9 1 shared = 5\n 10..11 2 shared = 5");
+        expect_invalid(view, "0..9 1 shared = 5\n 10..11 1 release 5 = ok\n 12..13 2 exclusive = 5");
     }
     // A session cannot use a grant that has ended.
-    expect_wrong_at_once(
+    expect_invalid_in_both_passes(
         View::Service,
         "0..1 1 shared = 5\n 2..3 2 shared = 5\n 4..5 1 release 5 = ok\n 6..7 1 shared = 5",
     );
 }
 
 #[test]
-fn an_accepted_release_with_an_old_token_is_refused() {
+fn a_history_that_accepts_a_release_with_an_old_token_is_rejected() {
     let first = "0..1 1 exclusive = 5\n 2..3 1 release 5 = ok\n 4..5 2 exclusive = 6\n";
-    expect_wrong_at_once(View::Service, &format!("{first} 6..7 1 release 5 = ok"));
-    expect_right(View::Service, &format!("{first} 6..7 1 release 5 = not-held"));
-    expect_wrong_at_once(View::Service, &format!("{first} 6..7 1 release 6 = ok"));
-    expect_wrong(View::Service, "0..1 1 exclusive = 5\n 2..3 1 release 5 = not-held");
-    expect_wrong_at_once(View::Users, "0..1 1 release 5 = ok");
+    expect_invalid_in_both_passes(View::Service, &format!("{first} 6..7 1 release 5 = ok"));
+    expect_valid(View::Service, &format!("{first} 6..7 1 release 5 = not-held"));
+    expect_invalid_in_both_passes(View::Service, &format!("{first} 6..7 1 release 6 = ok"));
+    expect_invalid(View::Service, "0..1 1 exclusive = 5\n 2..3 1 release 5 = not-held");
+    expect_invalid_in_both_passes(View::Users, "0..1 1 release 5 = ok");
 }
 
 #[test]
-fn a_lock_that_stays_busy_after_its_release_is_refused() {
+fn a_lock_that_stays_busy_after_its_release_is_rejected() {
     let free = "0..1 1 exclusive = 5\n 2..3 1 release 5 = ok\n";
-    expect_wrong(View::Service, &format!("{free} 4..5 2 exclusive = busy"));
-    expect_wrong(View::Service, &format!("{free} 4..5 2 inspect = 1:5:x"));
-    expect_right(View::Service, &format!("{free} 4..5 2 inspect ="));
-    expect_right(View::Service, "0..1 1 exclusive = 5\n 2..5 1 release 5 = ok\n 3..4 2 exclusive = busy");
+    expect_invalid(View::Service, &format!("{free} 4..5 2 exclusive = busy"));
+    expect_invalid(View::Service, &format!("{free} 4..5 2 inspect = 1:5:x"));
+    expect_valid(View::Service, &format!("{free} 4..5 2 inspect ="));
+    expect_valid(View::Service, "0..1 1 exclusive = 5\n 2..5 1 release 5 = ok\n 3..4 2 exclusive = busy");
 }
 
 #[test]
-fn a_grant_to_a_waiter_that_gave_up_is_refused() {
+fn a_grant_to_a_waiter_that_gave_up_is_rejected() {
     let given_up = "0..1 1 exclusive = 5\n 2..3 2 exclusive = withdrawn\n 4..5 1 release 5 = ok\n";
-    expect_right(View::Service, &format!("{given_up} 6..7 3 exclusive = 7"));
-    expect_wrong(View::Service, &format!("{given_up} 6..7 3 exclusive = busy"));
-    expect_wrong(View::Service, &format!("{given_up} 6..7 3 inspect = 2:6:x"));
-    expect_wrong_at_once(View::Service, &format!("{given_up} 6..7 2 release 6 = ok"));
+    expect_valid(View::Service, &format!("{given_up} 6..7 3 exclusive = 7"));
+    expect_invalid(View::Service, &format!("{given_up} 6..7 3 exclusive = busy"));
+    expect_invalid(View::Service, &format!("{given_up} 6..7 3 inspect = 2:6:x"));
+    expect_invalid_in_both_passes(View::Service, &format!("{given_up} 6..7 2 release 6 = ok"));
     // One user gave up. The client may keep the lock for its next user.
-    expect_right(View::Users, &format!("{given_up} 6..7 3 inspect = 2:6:x\n 8..9 2 exclusive = 6"));
+    expect_valid(View::Users, &format!("{given_up} 6..7 3 inspect = 2:6:x\n 8..9 2 exclusive = 6"));
 }
 
 #[test]
-fn an_unknown_acquire_may_hold_the_lock_or_not() {
-    for view in BOTH {
-        expect_right(view, "0.. 1 exclusive\n 1..2 2 exclusive = 5");
-        expect_right(view, "0.. 1 exclusive\n 1..2 2 exclusive = busy");
-        expect_right(view, "0.. 1 exclusive\n 5..9 1 ends = ok\n 1..2 2 exclusive = busy\n 10..11 2 exclusive = 7");
+fn an_acquire_with_an_unknown_outcome_may_or_may_not_hold_the_lock() {
+    for view in BOTH_VIEWS {
+        expect_valid(view, "0.. 1 exclusive\n 1..2 2 exclusive = 5");
+        expect_valid(view, "0.. 1 exclusive\n 1..2 2 exclusive = busy");
+        expect_valid(view, "0.. 1 exclusive\n 5..9 1 ends = ok\n 1..2 2 exclusive = busy\n 10..11 2 exclusive = 7");
     }
     // Once a grant has been observed, it remains until its session ends.
-    expect_wrong(View::Service, "0.. 1 exclusive\n 1..2 2 inspect = 1:5:x\n 3..4 2 exclusive = 6");
-    expect_right(View::Service, "0.. 1 exclusive\n 1..2 2 inspect = 1:5:x\n 2.. 1 ends\n 3..4 2 exclusive = 6");
-    expect_right(View::Service, "0.. 1 exclusive\n 1..2 2 shared = 5\n 3..4 2 release 5 = ok\n 9..10 2 shared = busy");
-    expect_wrong(View::Service, "1..2 2 exclusive = busy\n 3.. 1 exclusive");
+    expect_invalid(View::Service, "0.. 1 exclusive\n 1..2 2 inspect = 1:5:x\n 3..4 2 exclusive = 6");
+    expect_valid(View::Service, "0.. 1 exclusive\n 1..2 2 inspect = 1:5:x\n 2.. 1 ends\n 3..4 2 exclusive = 6");
+    expect_valid(View::Service, "0.. 1 exclusive\n 1..2 2 shared = 5\n 3..4 2 release 5 = ok\n 9..10 2 shared = busy");
+    expect_invalid(View::Service, "1..2 2 exclusive = busy\n 3.. 1 exclusive");
 }
 
 #[test]
-fn an_unknown_release_may_free_the_lock_at_any_time_or_never() {
+fn a_release_with_an_unknown_outcome_may_free_the_lock_at_any_time_or_never() {
     let text = "0..1 1 exclusive = 5\n 2.. 1 release 5\n";
-    for view in BOTH {
-        expect_right(view, text);
-        expect_right(view, &format!("{text} 3..4 2 exclusive = 6"));
-        expect_right(view, &format!("{text} 3..4 2 exclusive = busy\n 50..51 2 exclusive = 6"));
-        expect_wrong_at_once(view, "0..1 1 exclusive = 5\n 2..3 2 exclusive = 6\n 4.. 1 release 5");
+    for view in BOTH_VIEWS {
+        expect_valid(view, text);
+        expect_valid(view, &format!("{text} 3..4 2 exclusive = 6"));
+        expect_valid(view, &format!("{text} 3..4 2 exclusive = busy\n 50..51 2 exclusive = 6"));
+        expect_invalid_in_both_passes(view, "0..1 1 exclusive = 5\n 2..3 2 exclusive = 6\n 4.. 1 release 5");
     }
-    expect_right(View::Service, &format!("{text} 3..4 2 exclusive = busy\n 5..6 2 exclusive = busy"));
-    expect_wrong(
+    expect_valid(View::Service, &format!("{text} 3..4 2 exclusive = busy\n 5..6 2 exclusive = busy"));
+    expect_invalid(
         View::Service,
         &format!("{text} 3..4 2 exclusive = 6\n 5..6 2 release 6 = ok\n 7..8 2 exclusive = busy"),
     );
@@ -222,78 +222,78 @@ fn an_unknown_release_may_free_the_lock_at_any_time_or_never() {
 
 #[test]
 fn a_session_that_ends_frees_its_locks_when_its_client_stops_relying_on_them() {
-    for view in BOTH {
+    for view in BOTH_VIEWS {
         let held = "0..1 1 exclusive = 5\n 10.. 1 ends\n";
-        expect_right(view, &format!("{held} 5..11 2 exclusive = 6"));
-        expect_right(view, &format!("{held} 50..51 2 exclusive = 6"));
-        expect_right(view, &format!("{held} 50..51 2 exclusive = busy"));
-        expect_wrong_at_once(view, &format!("{held} 5..9 2 exclusive = 6"));
+        expect_valid(view, &format!("{held} 5..11 2 exclusive = 6"));
+        expect_valid(view, &format!("{held} 50..51 2 exclusive = 6"));
+        expect_valid(view, &format!("{held} 50..51 2 exclusive = busy"));
+        expect_invalid_in_both_passes(view, &format!("{held} 5..9 2 exclusive = 6"));
         // The session had certainly ended by 20.
         let known = "0..1 1 exclusive = 5\n 10..20 1 ends\n";
-        expect_right(view, &format!("{known} 21..22 2 exclusive = 6"));
-        expect_wrong_at_once(view, &format!("{known} 21..22 1 exclusive = 6"));
+        expect_valid(view, &format!("{known} 21..22 2 exclusive = 6"));
+        expect_invalid_in_both_passes(view, &format!("{known} 21..22 1 exclusive = 6"));
     }
-    expect_wrong(View::Service, "0..1 1 exclusive = 5\n 10..20 1 ends\n 21..22 2 exclusive = busy");
+    expect_invalid(View::Service, "0..1 1 exclusive = 5\n 10..20 1 ends\n 21..22 2 exclusive = busy");
 }
 
 #[test]
-fn a_grant_to_a_session_that_must_have_ended_is_refused() {
-    for view in BOTH {
+fn a_grant_to_a_session_that_must_have_ended_is_rejected() {
+    for view in BOTH_VIEWS {
         let ends = "0..1 1 exclusive = 5\n 2.. 1 ends\n 3..4 2 exclusive = 6\n 5..6 2 release 6 = ok\n";
-        expect_right(view, &format!("{ends} 7..8 3 exclusive = 7"));
-        expect_wrong(view, &format!("{ends} 7..8 1 exclusive = 7"));
+        expect_valid(view, &format!("{ends} 7..8 3 exclusive = 7"));
+        expect_invalid(view, &format!("{ends} 7..8 1 exclusive = 7"));
     }
 }
 
 #[test]
-fn a_lapsed_guard_of_a_living_session_blocks_no_other_client() {
+fn a_lapsed_guard_of_a_live_session_does_not_block_other_clients() {
     // The lease expired at 10 by the client's clock, and the user dropped its guard at 30.
     let lapsed = "0..1 1 exclusive = 5\n 10..30 1 release 5 = ok\n";
-    expect_right(View::Users, &format!("{lapsed} 11..12 2 exclusive = 6"));
-    expect_wrong_at_once(View::Users, &format!("{lapsed} 8..9 2 exclusive = 6"));
-    expect_right(View::Users, &format!("{lapsed} 11..12 1 exclusive = 9"));
-    expect_right(
+    expect_valid(View::Users, &format!("{lapsed} 11..12 2 exclusive = 6"));
+    expect_invalid_in_both_passes(View::Users, &format!("{lapsed} 8..9 2 exclusive = 6"));
+    expect_valid(View::Users, &format!("{lapsed} 11..12 1 exclusive = 9"));
+    expect_valid(
         View::Users,
         "0..1 1 exclusive = 5\n 10..20 1 ends\n 10..30 1 release 5 = ok\n 25..26 2 exclusive = 6",
     );
 }
 
 #[test]
-fn a_forced_release_ends_the_holders_guards_before_another_has_the_lock() {
+fn a_forced_release_invalidates_the_holders_guards_before_the_next_grant() {
     let forced = "0..1 1 exclusive = 5\n 2..3 0 force 5 = ok\n";
     // The grant was released by force, but its guard is still valid.
-    expect_wrong_at_once(View::Users, &format!("{forced} 4..5 2 exclusive = 6\n 6..7 1 release 5 = ok"));
-    expect_right(View::Users, &format!("{forced} 4..7 2 exclusive = 6\n 6..9 1 release 5 = ok"));
-    expect_right(
+    expect_invalid_in_both_passes(View::Users, &format!("{forced} 4..5 2 exclusive = 6\n 6..7 1 release 5 = ok"));
+    expect_valid(View::Users, &format!("{forced} 4..7 2 exclusive = 6\n 6..9 1 release 5 = ok"));
+    expect_valid(
         View::Service,
         &format!("{forced} 4..5 2 exclusive = busy\n 6..7 2 exclusive = 6\n 8..9 1 release 5 = not-held"),
     );
-    expect_wrong(View::Service, &format!("{forced} 6..7 2 exclusive = 6\n 8..9 1 release 5 = ok"));
-    expect_wrong(View::Service, &format!("{forced} 4..5 1 exclusive = 5"));
-    expect_wrong(View::Service, &format!("{forced} 4..5 0 force 5 = ok"));
-    expect_wrong(View::Service, "0..1 1 exclusive = 5\n 2..3 0 force 4 = ok");
-    expect_wrong(View::Service, "0..1 1 exclusive = 5\n 2..3 0 force 5 = not-held");
+    expect_invalid(View::Service, &format!("{forced} 6..7 2 exclusive = 6\n 8..9 1 release 5 = ok"));
+    expect_invalid(View::Service, &format!("{forced} 4..5 1 exclusive = 5"));
+    expect_invalid(View::Service, &format!("{forced} 4..5 0 force 5 = ok"));
+    expect_invalid(View::Service, "0..1 1 exclusive = 5\n 2..3 0 force 4 = ok");
+    expect_invalid(View::Service, "0..1 1 exclusive = 5\n 2..3 0 force 5 = not-held");
 }
 
 #[test]
-fn a_forced_release_without_waiting_leaves_the_holder_with_a_void_guard() {
+fn a_forced_release_without_waiting_leaves_the_holder_with_a_stale_guard() {
     let forced = "0..1 1 exclusive = 5\n 2..3 0 force-now 5 = ok\n";
-    expect_right(
+    expect_valid(
         View::Users,
         &format!("{forced} 4..5 2 exclusive = 6\n 6..7 1 release 5 = ok\n 8..9 2 release 6 = ok"),
     );
-    expect_wrong_at_once(View::Users, &format!("{forced} 4..5 2 exclusive = 6\n 6..7 3 exclusive = 7"));
-    expect_right(View::Service, &format!("{forced} 4..5 2 exclusive = 6\n 6..7 1 release 5 = not-held"));
-    expect_wrong(View::Service, &format!("{forced} 4..5 2 exclusive = busy"));
-    expect_right(View::Service, "0..1 1 exclusive = 5\n 2.. 0 force-now 5\n 4..5 2 exclusive = 6");
+    expect_invalid_in_both_passes(View::Users, &format!("{forced} 4..5 2 exclusive = 6\n 6..7 3 exclusive = 7"));
+    expect_valid(View::Service, &format!("{forced} 4..5 2 exclusive = 6\n 6..7 1 release 5 = not-held"));
+    expect_invalid(View::Service, &format!("{forced} 4..5 2 exclusive = busy"));
+    expect_valid(View::Service, "0..1 1 exclusive = 5\n 2.. 0 force-now 5\n 4..5 2 exclusive = 6");
 }
 
 #[test]
 fn a_downgrade_admits_shared_requests_and_no_exclusive_ones() {
     let down = "0..1 1 exclusive = 5\n 2..3 1 downgrade 5 = ok\n";
-    expect_right(View::Service, &format!("{down} 4..5 2 shared = 6\n 6..7 1 release 5 = ok"));
-    expect_wrong_at_once(View::Service, &format!("{down} 4..5 2 exclusive = 6"));
-    expect_wrong_at_once(View::Service, "0..1 1 exclusive = 5\n 2..3 2 shared = 6\n 4..5 1 downgrade 5 = ok");
+    expect_valid(View::Service, &format!("{down} 4..5 2 shared = 6\n 6..7 1 release 5 = ok"));
+    expect_invalid_in_both_passes(View::Service, &format!("{down} 4..5 2 exclusive = 6"));
+    expect_invalid_in_both_passes(View::Service, "0..1 1 exclusive = 5\n 2..3 2 shared = 6\n 4..5 1 downgrade 5 = ok");
 }
 
 #[test]
@@ -312,7 +312,7 @@ fn locks_are_checked_separately_and_the_invalid_one_is_named() {
 }
 
 #[test]
-fn a_history_does_not_change_when_it_is_written_and_read() {
+fn a_history_survives_a_file_round_trip() {
     let text = "0..1 1 exclusive = 5\n 2.. 1 release 5\n 3..4 2 shared = busy\n 5..6 2 inspect = 1:5:x\n 7.. 1 ends\n 8..9 0 force-now 5 = ok";
     let history = history(text);
     let mut bytes = Vec::new();

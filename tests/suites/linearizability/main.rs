@@ -68,37 +68,37 @@ fn a_read_during_a_write_may_return_either_value() {
 }
 
 #[test]
-fn a_call_at_the_time_of_a_return_overlaps_it() {
+fn a_call_and_a_return_at_the_same_time_overlap() {
     expect_right("0..2 put k a = ok\n 2..3 get k = -");
     expect_wrong(1, "0..2 put k a = ok\n 3..4 get k = -");
 }
 
 #[test]
-fn a_stale_read_is_refused() {
+fn a_stale_read_is_rejected() {
     expect_wrong(2, "0..1 put k a = ok\n 2..3 put k b = ok\n 4..5 get k = a");
     expect_wrong(1, "0..1 put k a = ok\n 2..3 get k = -");
 }
 
 #[test]
-fn a_lost_update_is_refused() {
+fn a_lost_update_is_rejected() {
     expect_wrong(2, "0..1 put k 0 = ok\n 2..9 cas k 0 1 = ok\n 3..8 cas k 0 2 = ok\n 10..11 get k = 2");
     expect_wrong(2, "0..1 put k a = ok\n 2..3 put k b = ok\n 4..5 get k = -");
 }
 
 #[test]
-fn of_two_equal_cas_one_succeeds() {
+fn only_one_of_two_identical_cas_operations_succeeds() {
     expect_right("0..9 cas k - a = ok\n 0..9 cas k - b = differs\n 10..11 get k = a");
     expect_wrong(1, "0..9 cas k - a = ok\n 0..9 cas k - b = ok");
 }
 
 #[test]
-fn a_cas_that_failed_without_a_reason_is_refused() {
+fn a_spurious_cas_failure_is_rejected() {
     expect_wrong(1, "0..1 put k a = ok\n 2..3 cas k a b = differs");
     expect_right("0..1 put k a = ok\n 2..9 cas k a b = differs\n 3..4 put k c = ok");
 }
 
 #[test]
-fn a_value_that_was_never_written_is_refused() {
+fn a_value_that_was_never_written_is_rejected() {
     expect_wrong(1, "0..1 put k a = ok\n 2..3 get k = b");
     expect_wrong(1, "0..1 put k a = ok\n 2..3 get k = b\n 4..5 put k b = ok");
 }
@@ -113,7 +113,7 @@ fn an_unknown_write_takes_effect_at_any_later_time_or_never() {
 }
 
 #[test]
-fn an_unknown_write_that_appears_and_disappears_is_refused() {
+fn an_unknown_write_that_appears_and_disappears_is_rejected() {
     expect_wrong(2, "0..1 put k b = ok\n 2.. put k a\n 3..4 get k = a\n 5..6 get k = b");
     expect_wrong(2, "0.. put k a\n 1..2 get k = a\n 3..4 put k b = ok\n 5..6 get k = a");
     expect_right("0.. put k a\n 0.. put k a\n 1..2 get k = a\n 3..4 put k b = ok\n 5..6 get k = a");

@@ -27,7 +27,7 @@ fn is_broken(history: &History) -> bool {
 }
 
 #[test]
-fn a_conflicting_grant_before_the_promised_time_is_found_although_the_guard_was_invalid() {
+fn a_conflicting_grant_during_guaranteed_validity_is_detected_even_if_the_guard_was_invalid() {
     use Mode::{Exclusive, Shared};
     for modes in [[Exclusive, Exclusive], [Exclusive, Shared], [Shared, Exclusive]] {
         assert!(is_broken(&history(modes, None, 89)), "{modes:?}");
@@ -37,7 +37,7 @@ fn a_conflicting_grant_before_the_promised_time_is_found_although_the_guard_was_
 }
 
 #[test]
-fn a_promise_ends_when_its_guard_is_dropped_or_its_grant_is_taken_by_force() {
+fn guaranteed_validity_ends_when_the_guard_is_dropped_or_the_lock_is_force_released() {
     assert!(is_broken(&history([Mode::Exclusive; 2], Some(40), 39)));
     assert!(!is_broken(&history([Mode::Exclusive; 2], Some(40), 41)));
     let mut forced = history([Mode::Exclusive; 2], None, 30);
@@ -47,7 +47,7 @@ fn a_promise_ends_when_its_guard_is_dropped_or_its_grant_is_taken_by_force() {
 }
 
 #[test]
-fn promises_survive_a_file_and_files_without_them_are_read() {
+fn validity_guarantees_survive_a_file_round_trip_and_are_optional_in_files() {
     let history = history([Mode::Exclusive; 2], None, 89);
     let mut file = Vec::new();
     history.write(&mut file).expect("written");

@@ -19,7 +19,7 @@ fn below(chance: &mut Pcg64Mcg, bound: u64) -> u64 {
 }
 
 /// A few operations on a few values, with random answers. About half of these histories are valid.
-fn small(seed: u64) -> Vec<Operation<u64>> {
+fn small_history(seed: u64) -> Vec<Operation<u64>> {
     let chance = &mut Pcg64Mcg::seed_from_u64(seed);
     let value = |chance: &mut Pcg64Mcg| Some(below(chance, 3)).filter(|value| *value > 0);
     let draw = |chance: &mut Pcg64Mcg| {
@@ -61,7 +61,7 @@ fn brute_force(left: &[Operation<u64>], holds: Option<u64>) -> bool {
 fn small_histories_are_judged_as_by_brute_force() {
     let mut right = 0;
     for seed in 0..SMALL_HISTORIES {
-        let operations = small(seed);
+        let operations = small_history(seed);
         let mut history = History::default();
         for operation in &operations {
             history.add((), operation.clone());
@@ -93,7 +93,7 @@ fn execute(register: &mut Option<u64>, action: &Action<u64>) -> Answer<u64> {
 
 /// Simulates clients whose operations are called, take effect and return in separate steps. Some
 /// answers are lost, and some operations take effect long after their client gave up.
-fn long(seed: u64) -> Vec<(u64, Operation<u64>)> {
+fn long_history(seed: u64) -> Vec<(u64, Operation<u64>)> {
     let chance = &mut Pcg64Mcg::seed_from_u64(seed);
     let mut registers = [None; KEYS as usize];
     let mut clients: Vec<Option<Call>> = (0..CLIENTS).map(|_| None).collect();
@@ -147,9 +147,9 @@ fn collect(operations: &[(u64, Operation<u64>)]) -> History<u64, u64> {
 }
 
 #[test]
-fn long_valid_histories_are_accepted_and_refused_after_one_read_is_changed() {
+fn long_valid_histories_are_accepted_and_rejected_after_one_read_is_changed() {
     for seed in 0..short_or_long(5, 30) {
-        let mut operations = long(seed);
+        let mut operations = long_history(seed);
         assert!(operations.len() as u64 > OPERATIONS / 2, "{} operations", operations.len());
         assert_eq!(check(&collect(&operations)), Ok(()), "seed {seed}");
         let reads: Vec<usize> = (operations.len() / 2..operations.len())

@@ -11,7 +11,7 @@ use rand_pcg::Pcg64Mcg;
 use rand_pcg::rand_core::SeedableRng;
 use test_size::short_or_long;
 
-use super::lock_truth::{Truth, below};
+use super::lock_truth::{SimulatedLock, below};
 
 const SMALL_HISTORIES: u64 = 6_000;
 const LONG_STEPS: u64 = 4_000;
@@ -162,7 +162,7 @@ fn brute_force(left: &[Operation], lock: &Naive, view: View) -> bool {
 }
 
 /// All operations, including the ends of sessions.
-fn flat(truth: &Truth) -> Vec<Operation> {
+fn all_operations(truth: &SimulatedLock) -> Vec<Operation> {
     let sessions: Vec<u64> = truth.operations.iter().map(|operation| operation.session).collect();
     let ends =
         truth.ends.iter().filter(|(session, ..)| sessions.contains(session)).map(|(session, called, returned)| {
@@ -186,7 +186,7 @@ fn collect(operations: &[Operation]) -> History {
 }
 
 /// Changes one thing at random.
-fn disturb(operations: &mut [Operation], chance: &mut Pcg64Mcg) {
+fn mutate(operations: &mut [Operation], chance: &mut Pcg64Mcg) {
     let count = operations.len() as u64;
     let other = operations[below(chance, count) as usize].session;
     let operation = &mut operations[below(chance, count) as usize];
@@ -210,13 +210,13 @@ fn small_histories_are_judged_as_by_brute_force() {
         let mut judged = 0;
         for seed in 0..SMALL_HISTORIES {
             let chance = &mut Pcg64Mcg::seed_from_u64(seed);
-            let mut operations = flat(&Truth::run(seed, view, 16 + below(chance, 26), 1));
+            let mut operations = all_operations(&SimulatedLock::run(seed, view, 16 + below(chance, 26), 1));
             operations.retain(|operation| operation.returned.is_some() || below(chance, 3) == 0);
             if operations.is_empty() || operations.len() > SMALL_OPERATIONS {
                 continue;
             }
             for _ in 0..below(chance, 10) {
-                disturb(&mut operations, chance);
+                mutate(&mut operations, chance);
             }
             let expected = brute_force(&operations, &Naive::default(), view);
             let history = collect(&operations);
@@ -235,7 +235,7 @@ fn small_histories_are_judged_as_by_brute_force() {
 fn long_valid_histories_are_accepted() {
     for view in [View::Service, View::Users] {
         for seed in 0..short_or_long(5, 25) {
-            let truth = Truth::run(seed, view, LONG_STEPS, 20);
+            let truth = SimulatedLock::run(seed, view, LONG_STEPS, 20);
             assert!(truth.operations.len() as u64 > LONG_STEPS / 5, "{} operations", truth.operations.len());
             check(&truth.history(), view).unwrap_or_else(|violation| panic!("{view:?} seed {seed}: {violation}"));
         }
@@ -243,7 +243,7 @@ fn long_valid_histories_are_accepted() {
 }
 
 /// A grant in the second half after which the lock was certainly held for a while, and the end of that period.
-fn held(operations: &[Operation], exclusive: bool) -> Option<(usize, u64, u64)> {
+fn find_held_grant(operations: &[Operation], exclusive: bool) -> Option<(usize, u64, u64)> {
     (operations.len() / 2..operations.len()).find_map(|at| {
         let Operation { session, action: Action::Acquire { mode }, .. } = operations[at] else { return None };
         let Some((from, Answer::Granted { token })) = operations[at].returned else { return None };
@@ -261,12 +261,14 @@ fn held(operations: &[Operation], exclusive: bool) -> Option<(usize, u64, u64)> 
 }
 
 /// Makes a valid history invalid, or returns `None` if there is nowhere to make its change.
-type Spoil = fn(&mut Vec<Operation>) -> Option<()>;
+type Corruption = fn(&mut Vec<Operation>) -> Option<()>;
 
-const SPOILS: [(&str, Spoil); 5] = [
-    ("an exclusive grant beside an exclusive one", |operations| beside(operations, true, Mode::Exclusive)),
-    ("a shared grant beside an exclusive one", |operations| beside(operations, true, Mode::Shared)),
-    ("an exclusive grant beside a shared one", |operations| beside(operations, false, Mode::Exclusive)),
+const CORRUPTIONS: [(&str, Corruption); 5] = [
+    ("an exclusive grant beside an exclusive one", |operations| {
+        add_overlapping_grant(operations, true, Mode::Exclusive)
+    }),
+    ("a shared grant beside an exclusive one", |operations| add_overlapping_grant(operations, true, Mode::Shared)),
+    ("an exclusive grant beside a shared one", |operations| add_overlapping_grant(operations, false, Mode::Exclusive)),
     ("a token that was there before", |operations| {
         let exclusive = Action::Acquire { mode: Mode::Exclusive };
         let old = operations.iter().find_map(|operation| match operation.returned {
@@ -282,7 +284,7 @@ const SPOILS: [(&str, Spoil); 5] = [
         Some(())
     }),
     ("an unknown holder", |operations| {
-        let (_, from, _) = held(operations, true)?;
+        let (_, from, _) = find_held_grant(operations, true)?;
         let returned = Some((from + 1, Answer::Holders(Vec::new())));
         operations.push(Operation { session: 0, action: Action::Inspect, called: from + 1, returned });
         Some(())
@@ -290,20 +292,20 @@ const SPOILS: [(&str, Spoil); 5] = [
 ];
 
 /// Adds a grant to another session while the lock is certainly held.
-fn beside(operations: &mut Vec<Operation>, exclusive: bool, mode: Mode) -> Option<()> {
-    let (_, from, _) = held(operations, exclusive)?;
+fn add_overlapping_grant(operations: &mut Vec<Operation>, exclusive: bool, mode: Mode) -> Option<()> {
+    let (_, from, _) = find_held_grant(operations, exclusive)?;
     let returned = Some((from + 1, Answer::Granted { token: u64::MAX }));
     operations.push(Operation { session: u64::MAX, action: Action::Acquire { mode }, called: from + 1, returned });
     Some(())
 }
 
 #[test]
-fn long_histories_are_refused_after_one_invalid_change() {
+fn long_histories_are_rejected_after_one_invalid_change() {
     for view in [View::Service, View::Users] {
-        for (name, spoil) in SPOILS {
+        for (name, spoil) in CORRUPTIONS {
             let mut spoiled = 0;
             for seed in 0..short_or_long(1, 5) {
-                let mut operations = flat(&Truth::run(seed, view, LONG_STEPS, 20));
+                let mut operations = all_operations(&SimulatedLock::run(seed, view, LONG_STEPS, 20));
                 if spoil(&mut operations).is_some() {
                     spoiled += 1;
                     let verdict = check_order(&collect(&operations), view);
@@ -318,8 +320,8 @@ fn long_histories_are_refused_after_one_invalid_change() {
 
 #[test]
 #[allow(clippy::disallowed_methods, reason = "the test prints its duration")]
-fn a_very_long_history_is_judged() {
-    let truth = Truth::run(1, View::Users, short_or_long(60_000, 480_000), 50);
+fn a_very_long_history_gets_a_verdict() {
+    let truth = SimulatedLock::run(1, View::Users, short_or_long(60_000, 480_000), 50);
     let history = truth.history();
     assert!(history.len() >= short_or_long(10_000, 100_000), "{} operations", history.len());
     let begin = Instant::now();

@@ -110,7 +110,7 @@ fn history(bug: Option<Bug>) -> History {
 }
 
 #[test]
-fn each_injected_bug_of_transfers_and_claims_gives_a_history_that_is_refused() {
+fn each_injected_transfer_or_claim_bug_produces_an_invalid_history() {
     for (file, history, fault) in [
         ("transfers", history(None), None),
         ("transfer-frees", history(Some(Bug::TransferFrees)), Some("did not keep other clients out")),
@@ -128,7 +128,7 @@ fn each_injected_bug_of_transfers_and_claims_gives_a_history_that_is_refused() {
 }
 
 #[test]
-fn a_claim_with_the_old_token_or_after_another_grant_is_refused() {
+fn a_claim_with_the_old_token_or_after_another_grant_is_rejected() {
     for token in [1, 99] {
         let mut history = history(None);
         history.add_claim("a", Claim { from: 1, called: 0, token: Some(token) });

@@ -26,14 +26,14 @@ enum Role {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Say {
+enum TwoPhaseMessage {
     Prepared(usize),
     Commit,
     Abort,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Act {
+enum TwoPhaseAction {
     Prepare(usize),
     Decide(bool),
     GiveUp,
@@ -46,18 +46,18 @@ enum Fact {
 }
 
 impl TwoPhase {
-    fn tell_all(&self, message: Say) -> Vec<Item<Say, Fact>> {
+    fn broadcast(&self, message: TwoPhaseMessage) -> Vec<Item<TwoPhaseMessage, Fact>> {
         (0..self.managers).map(|to| Item::Message { to, message }).collect()
     }
 }
 
 impl Protocol for TwoPhase {
     type Local = Role;
-    type Message = Say;
+    type Message = TwoPhaseMessage;
     type Fact = Fact;
-    type Stimulus = Act;
+    type Stimulus = TwoPhaseAction;
 
-    fn start(&self) -> (Vec<Role>, Vec<Item<Say, Fact>>) {
+    fn start(&self) -> (Vec<Role>, Vec<Item<TwoPhaseMessage, Fact>>) {
         let mut roles = vec![Role::Resource(Phase::Working); self.managers];
         roles.push(Role::Transaction { phase: Phase::Working, prepared: vec![false; self.managers] });
         (roles, Vec::new())
@@ -67,19 +67,19 @@ impl Protocol for TwoPhase {
         Spent::default()
     }
 
-    fn stimuli(&self, member: usize, role: &Role, _: &Spent, out: &mut Vec<Choice<Act>>) {
+    fn stimuli(&self, member: usize, role: &Role, _: &Spent, out: &mut Vec<Choice<TwoPhaseAction>>) {
         let mut offer = |stimulus| out.push(Choice { stimulus, helpers: 0 });
         match role {
             Role::Resource(Phase::Working) => {
-                offer(Act::Prepare(member));
-                offer(Act::GiveUp);
+                offer(TwoPhaseAction::Prepare(member));
+                offer(TwoPhaseAction::GiveUp);
             }
             Role::Transaction { phase: Phase::Working, prepared } => {
                 let ready = if self.is_hasty { prepared.contains(&true) } else { prepared.iter().all(|yes| *yes) };
                 if ready {
-                    offer(Act::Decide(true));
+                    offer(TwoPhaseAction::Decide(true));
                 }
-                offer(Act::Decide(false));
+                offer(TwoPhaseAction::Decide(false));
             }
             _ => {}
         }
@@ -89,35 +89,43 @@ impl Protocol for TwoPhase {
         false
     }
 
-    fn run(&self, roles: &mut [Role], what: Event<'_, Say, Act>, _: bool) -> Effects<Say, Fact> {
+    fn run(
+        &self,
+        roles: &mut [Role],
+        what: Event<'_, TwoPhaseMessage, TwoPhaseAction>,
+        _: bool,
+    ) -> Effects<TwoPhaseMessage, Fact> {
         let mut out = Effects::default();
         match (&mut roles[0], what) {
-            (Role::Resource(phase), Event::Own(Act::Prepare(me))) => {
+            (Role::Resource(phase), Event::Own(TwoPhaseAction::Prepare(me))) => {
                 *phase = Phase::Prepared;
-                out.items.push(Item::Message { to: self.managers, message: Say::Prepared(me) });
+                out.items.push(Item::Message { to: self.managers, message: TwoPhaseMessage::Prepared(me) });
             }
             (Role::Resource(phase), Event::Own(_)) => {
                 *phase = Phase::Aborted;
                 out.items.push(Item::Fact(Fact::Aborted));
             }
-            (Role::Resource(phase), Event::Message(Say::Commit)) => {
+            (Role::Resource(phase), Event::Message(TwoPhaseMessage::Commit)) => {
                 *phase = Phase::Committed;
                 out.items.push(Item::Fact(Fact::Committed));
             }
             (Role::Resource(phase), Event::Message(_)) => *phase = Phase::Aborted,
-            (Role::Transaction { phase: Phase::Working, prepared }, Event::Message(Say::Prepared(from))) => {
+            (
+                Role::Transaction { phase: Phase::Working, prepared },
+                Event::Message(TwoPhaseMessage::Prepared(from)),
+            ) => {
                 prepared[*from] = true;
             }
-            (Role::Transaction { phase, .. }, Event::Own(Act::Decide(commits))) => {
+            (Role::Transaction { phase, .. }, Event::Own(TwoPhaseAction::Decide(commits))) => {
                 *phase = if commits { Phase::Committed } else { Phase::Aborted };
-                out.items = self.tell_all(if commits { Say::Commit } else { Say::Abort });
+                out.items = self.broadcast(if commits { TwoPhaseMessage::Commit } else { TwoPhaseMessage::Abort });
             }
             _ => {}
         }
         out
     }
 
-    fn is_dead(&self, _: &Role, _: &Say) -> bool {
+    fn is_dead(&self, _: &Role, _: &TwoPhaseMessage) -> bool {
         false
     }
 
@@ -132,7 +140,7 @@ impl Protocol for TwoPhase {
     }
 }
 
-const WITHOUT_BOUND: Bounds = Bounds { depth: usize::MAX, states: usize::MAX };
+const UNBOUNDED: Bounds = Bounds { depth: usize::MAX, states: usize::MAX };
 
 /// [`TwoPhase`] without the facts that the invariant needs, because they are not part of the
 /// published states.
@@ -140,28 +148,33 @@ struct WithoutFacts(TwoPhase);
 
 impl Protocol for WithoutFacts {
     type Local = Role;
-    type Message = Say;
+    type Message = TwoPhaseMessage;
     type Fact = Fact;
-    type Stimulus = Act;
+    type Stimulus = TwoPhaseAction;
 
-    fn start(&self) -> (Vec<Role>, Vec<Item<Say, Fact>>) {
+    fn start(&self) -> (Vec<Role>, Vec<Item<TwoPhaseMessage, Fact>>) {
         self.0.start()
     }
     fn limits(&self) -> Spent {
         self.0.limits()
     }
-    fn stimuli(&self, member: usize, role: &Role, spent: &Spent, out: &mut Vec<Choice<Act>>) {
+    fn stimuli(&self, member: usize, role: &Role, spent: &Spent, out: &mut Vec<Choice<TwoPhaseAction>>) {
         self.0.stimuli(member, role, spent, out);
     }
     fn may_hold(&self, _: usize, _: &Role) -> bool {
         false
     }
-    fn run(&self, roles: &mut [Role], what: Event<'_, Say, Act>, held: bool) -> Effects<Say, Fact> {
+    fn run(
+        &self,
+        roles: &mut [Role],
+        what: Event<'_, TwoPhaseMessage, TwoPhaseAction>,
+        held: bool,
+    ) -> Effects<TwoPhaseMessage, Fact> {
         let mut effects = self.0.run(roles, what, held);
         effects.items.retain(|item| matches!(item, Item::Message { .. }));
         effects
     }
-    fn is_dead(&self, _: &Role, _: &Say) -> bool {
+    fn is_dead(&self, _: &Role, _: &TwoPhaseMessage) -> bool {
         false
     }
     fn conflict(&self, _: &[&Fact]) -> Option<String> {
@@ -175,16 +188,16 @@ impl Protocol for WithoutFacts {
 #[test]
 fn two_phase_commit_has_the_published_number_of_states() {
     for (managers, states) in [(3, 288), (5, 8_832)] {
-        let report = explore(&WithoutFacts(TwoPhase { managers, is_hasty: false }), WITHOUT_BOUND);
+        let report = explore(&WithoutFacts(TwoPhase { managers, is_hasty: false }), UNBOUNDED);
         assert_eq!((report.states, report.is_exhaustive), (states, true), "{managers} resource managers");
     }
 }
 
 #[test]
 fn a_two_phase_commit_that_commits_too_early_is_caught_with_a_shortest_trace() {
-    let right = explore(&TwoPhase { managers: 3, is_hasty: false }, WITHOUT_BOUND);
+    let right = explore(&TwoPhase { managers: 3, is_hasty: false }, UNBOUNDED);
     assert!(right.violation.is_none() && right.is_exhaustive);
-    let wrong = explore(&TwoPhase { managers: 3, is_hasty: true }, WITHOUT_BOUND);
+    let wrong = explore(&TwoPhase { managers: 3, is_hasty: true }, UNBOUNDED);
     let (rule, trace) = wrong.violation.expect("caught");
     assert_eq!(rule, "one commits and one aborts");
     let steps = trace.iter().filter(|line| line.contains(". member")).count();

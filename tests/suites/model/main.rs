@@ -12,7 +12,7 @@ use test_size::short_or_long;
 const WITHOUT_BOUND: Bounds = Bounds { depth: usize::MAX, states: usize::MAX };
 
 /// How many states to visit in models that are too large for a test.
-fn some_states() -> usize {
+fn state_budget() -> usize {
     short_or_long(2_000, 20_000)
 }
 
@@ -24,7 +24,7 @@ fn print(name: &str, report: &Report) {
     );
 }
 
-fn expect_whole(name: &str, report: &Report) {
+fn expect_no_violation(name: &str, report: &Report) {
     print(name, report);
     if let Some((rule, trace)) = &report.violation {
         panic!("{name}: {rule}\n{}", trace.join("\n"));
@@ -41,7 +41,7 @@ fn every_sequence_of_views_keeps_a_holder_in_every_quorum() {
 }
 
 #[test]
-fn each_rule_of_quorums_is_needed_but_one() {
+fn all_but_one_of_the_quorum_rules_are_necessary() {
     for without in [Without::CommittedBarrier, Without::BarrierHeld, Without::VotersOnly] {
         assert!(check_quorums(3, 4, without).violation.is_some(), "{without:?}");
     }
@@ -54,7 +54,7 @@ fn each_rule_of_quorums_is_needed_but_one() {
 fn paxos_decides_once_under_every_schedule_of_two_proposers() {
     let bounds = PaxosBounds { crashes: 0, holds: 0, ..PaxosBounds::default() };
     let report = explore(&PaxosModel { bounds }, WITHOUT_BOUND);
-    expect_whole("two ballots", &report);
+    expect_no_violation("two ballots", &report);
     assert_eq!((report.states, report.is_exhaustive), (4_615, true));
 }
 
@@ -62,30 +62,30 @@ fn paxos_decides_once_under_every_schedule_of_two_proposers() {
 fn paxos_decides_once_if_a_proposer_owns_round_zero() {
     let faults = short_or_long(0, 1);
     let bounds = PaxosBounds { owner: Some(1), crashes: faults, holds: faults, ..PaxosBounds::default() };
-    let report = explore(&PaxosModel { bounds }, Bounds { depth: usize::MAX, states: 50 * some_states() });
-    expect_whole("three ballots", &report);
+    let report = explore(&PaxosModel { bounds }, Bounds { depth: usize::MAX, states: 50 * state_budget() });
+    expect_no_violation("three ballots", &report);
 }
 
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
 fn paxos_decides_once_although_writes_are_late_and_nodes_crash() {
     let report = explore(&PaxosModel { bounds: PaxosBounds::default() }, WITHOUT_BOUND);
-    expect_whole("two ballots, a write put off, a crash", &report);
+    expect_no_violation("two ballots, a write put off, a crash", &report);
     assert!(report.is_exhaustive);
 }
 
 #[test]
 fn paxos_decides_each_of_two_instances_once_although_a_store_is_lost_and_replaced() {
     let bounds = PaxosBounds { instances: 2, losses: 1, crashes: 0, holds: 0, ..PaxosBounds::default() };
-    let report = explore(&PaxosModel { bounds }, Bounds { depth: usize::MAX, states: 5 * some_states() });
-    expect_whole("two instances, a lost store", &report);
+    let report = explore(&PaxosModel { bounds }, Bounds { depth: usize::MAX, states: 5 * state_budget() });
+    expect_no_violation("two instances, a lost store", &report);
 }
 
 #[test]
 fn no_schedule_of_one_fail_over_loses_a_committed_entry() {
     let bounds = ViewBounds { views: 2, crashes: 0, beats: false, grain: Grain::Start, ..ViewBounds::default() };
     let report = explore(&ViewModel::new(bounds), WITHOUT_BOUND);
-    expect_whole("two views, one command", &report);
+    expect_no_violation("two views, one command", &report);
     assert!(report.is_exhaustive);
 }
 
@@ -103,14 +103,14 @@ fn no_schedule_of_one_view_change_with_one_fault_loses_a_committed_entry() {
     ];
     for (name, bounds) in all.into_iter().take(short_or_long(2, usize::MAX)) {
         let report = explore(&ViewModel::new(bounds), WITHOUT_BOUND);
-        expect_whole(name, &report);
+        expect_no_violation(name, &report);
         assert!(report.is_exhaustive && report.states > 5_000, "{name}: {} states", report.states);
     }
 }
 
 /// Each of these searches stops at the state limit, having visited all states up to some depth.
 #[test]
-fn the_first_states_of_larger_models_lose_no_committed_entry() {
+fn partial_searches_of_larger_models_find_no_lost_committed_entry() {
     let usual = ViewBounds::default();
     let larger = [
         ("three views, a crash, a write put off", ViewBounds { holds: 1, ..usual }),
@@ -136,9 +136,9 @@ fn the_first_states_of_larger_models_lose_no_committed_entry() {
         ),
     ];
     for (name, bounds) in larger {
-        let report = explore(&ViewModel::new(bounds), Bounds { depth: usize::MAX, states: some_states() });
-        expect_whole(name, &report);
-        assert!(report.states >= some_states(), "{name} has {} states only: to be visited to the last", report.states);
+        let report = explore(&ViewModel::new(bounds), Bounds { depth: usize::MAX, states: state_budget() });
+        expect_no_violation(name, &report);
+        assert!(report.states >= state_budget(), "{name} has {} states only: to be visited to the last", report.states);
     }
 }
 
@@ -150,9 +150,9 @@ fn volatile_members_that_restart_in_turn_lose_no_committed_entry() {
     let one =
         ViewBounds { crashes: 0, losses: 2, views: 2, beats: false, grain: Grain::Start, ..ViewBounds::default() };
     let report = explore(&ViewModel::new(one), WITHOUT_BOUND);
-    expect_whole("two restarts that forget, one failover", &report);
+    expect_no_violation("two restarts that forget, one failover", &report);
     assert!(report.is_exhaustive);
     let two = ViewBounds { views: 3, ..one };
-    let report = explore(&ViewModel::new(two), Bounds { depth: usize::MAX, states: 10 * some_states() });
-    expect_whole("two restarts that forget, two failovers", &report);
+    let report = explore(&ViewModel::new(two), Bounds { depth: usize::MAX, states: 10 * state_budget() });
+    expect_no_violation("two restarts that forget, two failovers", &report);
 }

@@ -10,14 +10,14 @@ use plumeria_tests::model::{
 const STATES: Bounds = Bounds { depth: usize::MAX, states: 600_000 };
 
 /// Returns the violated property.
-fn expect_found(name: &str, report: Report) -> String {
+fn expect_caught(name: &str, report: Report) -> String {
     let (rule, trace) = report.violation.unwrap_or_else(|| panic!("{name} is not found in {} states", report.states));
     println!("{name}: {} states, {:.1} s: {rule}\n{}", report.states, report.seconds, trace.join("\n"));
     rule
 }
 
 fn expect_violated(property: &str, name: &str, report: Report) {
-    let rule = expect_found(name, report);
+    let rule = expect_caught(name, report);
     assert!(rule.starts_with(property), "{name} must violate '{property}', but violates '{rule}'");
 }
 
@@ -28,33 +28,33 @@ fn lenient(mutant: ViewMutant) -> ViewBounds {
 }
 
 fn views(name: &str, bounds: ViewBounds) {
-    expect_found(name, explore(&ViewModel::new(bounds), STATES));
+    expect_caught(name, explore(&ViewModel::new(bounds), STATES));
 }
 
 #[test]
-fn a_new_primary_that_trusts_its_own_log_is_found() {
+fn a_new_primary_that_trusts_its_own_log_is_caught() {
     views("own-log-only", lenient(ViewMutant::OwnLogOnly));
 }
 
 #[test]
-fn the_longest_log_in_place_of_the_highest_viewstamp_is_found() {
+fn choosing_the_longest_log_instead_of_the_highest_viewstamp_is_caught() {
     views("longest-log", ViewBounds { commands: 2, ..lenient(ViewMutant::LongestLog) });
 }
 
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
-fn counting_old_entries_without_a_barrier_is_found() {
+fn counting_old_entries_without_a_barrier_is_caught() {
     let bounds = ViewBounds { views: 4, holds: 1, crashes: 1, frail: 0b100, ..lenient(ViewMutant::NoBarrier) };
     views("no-barrier", bounds);
 }
 
 #[test]
-fn a_store_that_loses_its_memory_and_keeps_its_incarnation_is_found() {
+fn a_store_that_loses_its_memory_and_keeps_its_incarnation_is_caught() {
     views("amnesia", ViewBounds { losses: 1, ..lenient(ViewMutant::Amnesia) });
 }
 
 #[test]
-fn acknowledging_before_it_is_durable_is_found() {
+fn acknowledging_an_entry_before_it_is_durable_is_caught() {
     views("acks-before-durable", ViewBounds { crashes: 1, holds: 1, ..lenient(ViewMutant::AcksBeforeDurable) });
 }
 
@@ -75,7 +75,7 @@ fn each_corrupted_output_violates_its_property() {
 }
 
 #[test]
-fn a_learner_that_counts_for_commits_is_found() {
+fn a_learner_that_counts_for_commits_is_caught() {
     let bounds = ViewBounds { scene: Scene::Growing, views: 4, beats: true, ..lenient(ViewMutant::LearnerCounts) };
     views("learner-counts", bounds);
 }
@@ -89,7 +89,7 @@ fn counting_syncing_members_loses_no_committed_entry() {
 }
 
 #[test]
-fn without_any_rule_of_paxos_two_values_are_decided() {
+fn dropping_any_paxos_rule_lets_two_values_be_decided() {
     let quiet = PaxosBounds { crashes: 0, holds: 0, ..PaxosBounds::default() };
     let all = [
         (PaxosMutant::AnswersBeforePersist, PaxosBounds { crashes: 1, holds: 1, ..quiet }),
@@ -104,7 +104,7 @@ fn without_any_rule_of_paxos_two_values_are_decided() {
 }
 
 #[test]
-fn a_paxos_node_whose_records_do_not_fit_its_answers_is_found() {
+fn a_paxos_node_whose_records_contradict_its_answers_is_caught() {
     for (mutant, property) in [
         (PaxosMutant::AnswersBeforePersist, "a promise was sent before it was stored"),
         (PaxosMutant::ForgetsPromise, "a promise or a vote is taken back"),

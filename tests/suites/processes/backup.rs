@@ -50,7 +50,7 @@ fn restore(cluster: &Cluster, id: u64, file: &Path, others: &[&str]) -> Output {
 }
 
 /// The error line printed by a command that failed.
-fn complaint(output: &Output) -> String {
+fn error_line(output: &Output) -> String {
     let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     assert!(output.status.code() == Some(2) && output.stdout.is_empty(), "{output:?}");
     let line = stderr.strip_suffix('\n').expect("a line");
@@ -160,7 +160,7 @@ fn a_client_of_the_old_cluster_learns_from_the_new_one_that_its_session_is_lost(
 }
 
 #[test]
-fn a_backup_lists_held_locks_and_a_damaged_one_is_refused_with_one_line() {
+fn a_backup_lists_held_locks_and_a_damaged_one_is_rejected_with_a_one_line_error() {
     run_test(async {
         let dir = tempfile::tempdir()?;
         let mut cluster = Cluster::start(server(), 1)?;
@@ -180,9 +180,9 @@ fn a_backup_lists_held_locks_and_a_damaged_one_is_refused_with_one_line() {
         let good = std::fs::read(&file)?;
         let in_use =
             restore(&cluster, 1, &file, &["--old-data-dir", &cluster.disk(1).join("data").display().to_string()]);
-        assert!(complaint(&in_use).contains("is in use"), "the old cluster runs: {in_use:?}");
+        assert!(error_line(&in_use).contains("is in use"), "the old cluster runs: {in_use:?}");
         cluster.stop(1, Blow::Kill).await?;
-        assert!(complaint(&restore(&cluster, 1, &file, &[])).contains("is not empty"), "its store is there");
+        assert!(error_line(&restore(&cluster, 1, &file, &[])).contains("is not empty"), "its store is there");
         cluster.wipe(1)?;
         let mut damaged = good.clone();
         let last = damaged.len() - 1;
@@ -197,12 +197,12 @@ fn a_backup_lists_held_locks_and_a_damaged_one_is_refused_with_one_line() {
         for (bytes, expected) in cases {
             std::fs::write(&file, bytes)?;
             for refused in [restore(&cluster, 1, &file, &[]), run(&["show", &file.display().to_string()])] {
-                assert!(complaint(&refused).contains(expected), "wanted: {expected}\n{refused:?}");
+                assert!(error_line(&refused).contains(expected), "wanted: {expected}\n{refused:?}");
             }
         }
         std::fs::write(&file, &good)?;
         let floor = ["--token-floor", "9007199254740992"];
-        assert!(complaint(&restore(&cluster, 1, &file, &floor)).contains("--token-floor"));
+        assert!(error_line(&restore(&cluster, 1, &file, &floor)).contains("--token-floor"));
         assert!(!cluster.disk(1).join("data").exists(), "nothing was made");
         Ok(())
     });

@@ -27,7 +27,7 @@ async fn connect(endpoints: &[String], name: &str) -> LockClient {
 }
 
 #[test]
-fn a_fenced_store_refuses_the_late_write_of_a_grant_that_was_ended() {
+fn a_fenced_store_rejects_a_late_write_from_an_ended_grant() {
     on_a_cluster(|endpoints| async move {
         let slow = connect(&endpoints, "slow").await;
         let quick = connect(&endpoints, "quick").await;
@@ -45,7 +45,7 @@ fn a_fenced_store_refuses_the_late_write_of_a_grant_that_was_ended() {
 }
 
 #[test]
-fn an_upgrade_is_refused_beside_another_reader_and_otherwise_has_a_new_token() {
+fn an_upgrade_fails_while_there_is_another_reader_and_otherwise_gets_a_new_token() {
     on_a_cluster(|endpoints| async move {
         let first = connect(&endpoints, "first").await;
         let second = connect(&endpoints, "second").await;
@@ -67,7 +67,7 @@ fn an_upgrade_is_refused_beside_another_reader_and_otherwise_has_a_new_token() {
 }
 
 #[test]
-fn after_a_downgrade_another_client_reads_beside_the_one_that_wrote() {
+fn after_a_downgrade_another_client_can_read_alongside_the_former_writer() {
     on_a_cluster(|endpoints| async move {
         let writer = connect(&endpoints, "writer").await;
         let reader = connect(&endpoints, "reader").await;

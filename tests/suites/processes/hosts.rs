@@ -46,7 +46,7 @@ async fn replace_slow_primary(signal: Signal, how: &str) -> Checked<()> {
     let hosts = Hosts::new()?;
     let mut cluster = Cluster::new(server(), Cluster::loopback(3)?)?;
     for id in 1..=3 {
-        cluster.set_through(id, hosts.entrance(1)?);
+        cluster.set_launcher(id, hosts.entrance(1)?);
         cluster.launch(id)?;
     }
     cluster.agree_on_any_view().await?;
@@ -72,7 +72,7 @@ async fn replace_slow_primary(signal: Signal, how: &str) -> Checked<()> {
     cluster.signal(old, signal)?;
     let began = Instant::now();
     let others: Vec<u64> = (1..=3).filter(|id| *id != old).collect();
-    while !serves(&cluster, &others).await {
+    while !has_active_primary(&cluster, &others).await {
         assert!(began.elapsed() < DEADLINE, "no primary serves after {DEADLINE:?}");
         sleep(Duration::from_millis(20)).await;
     }
@@ -97,7 +97,7 @@ async fn replace_slow_primary(signal: Signal, how: &str) -> Checked<()> {
 }
 
 /// Whether one of these members is the active primary.
-async fn serves(cluster: &Cluster, members: &[u64]) -> bool {
+async fn has_active_primary(cluster: &Cluster, members: &[u64]) -> bool {
     let statuses = futures::future::join_all(members.iter().map(|id| cluster.status(*id))).await;
     statuses.into_iter().flatten().any(|status| status.serving && status.role == lock_client::Role::Primary)
 }
@@ -124,7 +124,7 @@ fn a_client_connects_and_holds_a_lock_over_a_round_trip_of_600_ms() {
         // The member advertises the slow link's address, so that the client cannot discover a faster one.
         let mut cluster = Cluster::new(server(), Cluster::loopback(1)?)?;
         let near = format!("{}:7000", cluster.places()[&1].host);
-        cluster.set_through(1, vec!["env".into(), format!("LOCK_SERVER_LISTEN={near}")]);
+        cluster.set_launcher(1, vec!["env".into(), format!("LOCK_SERVER_LISTEN={near}")]);
         cluster.launch(1)?;
         LockClient::builder([&near]).connect_timeout(DEADLINE).connect().await?.close().await?;
         let link = tokio::spawn(slow_link(tokio::net::TcpListener::bind(cluster.endpoint(1)).await?, near));
@@ -184,7 +184,7 @@ async fn delay(mut from: OwnedReadHalf, mut to: OwnedWriteHalf) {
 }
 
 #[test]
-fn a_step_of_the_time_of_day_does_not_end_a_promise() {
+fn a_wall_clock_step_does_not_cut_guaranteed_validity_short() {
     if let Ok(endpoint) = std::env::var(HOLDER) {
         hold(endpoint);
     }
@@ -196,7 +196,7 @@ fn a_step_of_the_time_of_day_does_not_end_a_promise() {
         let mut holder = tokio::process::Command::new(&entrance[0]);
         holder.args(&entrance[1..]).arg(std::env::current_exe()?);
         holder
-            .args(["--exact", "hosts::a_step_of_the_time_of_day_does_not_end_a_promise"])
+            .args(["--exact", "hosts::a_wall_clock_step_does_not_cut_guaranteed_validity_short"])
             .env(HOLDER, cluster.endpoint(1));
         let mut holder = holder.stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true).spawn()?;
         let mut lines = BufReader::new(holder.stderr.take().expect("a pipe")).lines();

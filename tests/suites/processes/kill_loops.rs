@@ -5,7 +5,7 @@ use std::process::Command;
 use plumeria_tests::program::expect_success;
 
 #[test]
-fn in_each_durability_mode_replicas_are_killed_and_nothing_acknowledged_is_lost() {
+fn killing_replicas_loses_no_acknowledged_op_in_any_durability_mode() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_campaign"));
     command.args([
         "kill-loops",

@@ -19,19 +19,19 @@ async fn start_with_mirrors() -> Checked<Option<(Cluster, Keeper)>> {
     for id in 1..=3 {
         cluster.launch(id)?;
     }
-    cluster.agree(&any()).await?;
+    cluster.agree(&in_sync_with_any_primary()).await?;
     let keeper = Keeper::start(&cluster).await?;
     Ok(Some((cluster, keeper)))
 }
 
 /// All members are in sync, with any primary. A slow machine may change the primary unexpectedly.
-fn any() -> Expected {
+fn in_sync_with_any_primary() -> Expected {
     views(1..=99, [1, 2, 3])
 }
 
 /// Waits until all members have mirrors, and then crashes these hosts at once, with all their processes.
 async fn crash(cluster: &mut Cluster, ids: &[u64]) -> Checked<()> {
-    cluster.await_guards().await?;
+    cluster.await_mirrors().await?;
     ids.iter().try_for_each(|id| cluster.send(*id, Blow::Kill))?;
     for id in ids {
         cluster.ended(*id).await?;
@@ -55,10 +55,10 @@ fn a_member_whose_host_crashed_returns_with_its_incarnation() {
             crash(&mut cluster, &[id]).await?;
             keeper.is_served().await?;
             cluster.launch(id)?;
-            cluster.agree(&any()).await?;
+            cluster.agree(&in_sync_with_any_primary()).await?;
             let line = last_start(&cluster, id)?;
             assert!(line.contains("log and state were restored from the mirror"), "{line}");
-            keeper.still_holds(&cluster).await?;
+            keeper.check_still_holds(&cluster).await?;
         }
         keeper.hand_over(&cluster).await
     });
@@ -74,8 +74,8 @@ fn after_two_of_three_hosts_crash_every_lock_still_has_its_holder() {
         cluster.launch(1)?;
         cluster.launch(2)?;
         keeper.is_served().await?;
-        keeper.still_holds(&cluster).await?;
-        cluster.agree(&any()).await?;
+        keeper.check_still_holds(&cluster).await?;
+        cluster.agree(&in_sync_with_any_primary()).await?;
         let lines = [last_start(&cluster, 1)?, last_start(&cluster, 2)?];
         assert!(lines[0].contains("log and state were restored from the mirror"), "{lines:?}");
         assert!(lines[1].contains("starting with an empty log and state"), "{lines:?}");

@@ -26,7 +26,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 const CLUSTER: &str = "plumeria";
 
 /// Three members with their certificates, and the directory with all files.
-struct Secured {
+struct TlsCluster {
     cluster: Cluster,
     authority: Authority,
     dir: TempDir,
@@ -61,8 +61,8 @@ fn write_pair(dir: &Path, stem: &str, issued: &Issued, cluster: &str) -> TlsFile
     files
 }
 
-impl Secured {
-    fn start(more: &[(&str, &str)]) -> Secured {
+impl TlsCluster {
+    fn start(more: &[(&str, &str)]) -> TlsCluster {
         let authority = authority();
         let dir = tempfile::tempdir().expect("a directory");
         write(&dir.path().join("ca.crt"), &authority.issued().certificate);
@@ -80,10 +80,10 @@ impl Secured {
                 variable("CA", &files.authority),
             ];
             through.extend(more.iter().map(|(name, value)| format!("{name}={value}")));
-            cluster.set_through(id, through);
+            cluster.set_launcher(id, through);
             cluster.launch(id).expect("a process");
         }
-        Secured { cluster, authority, dir }
+        TlsCluster { cluster, authority, dir }
     }
 
     /// Issues a certificate and writes it with its key.
@@ -110,7 +110,7 @@ async fn connect(endpoints: &[String], tls: Tls) -> LockClient {
     builder.connect().await.expect("a session")
 }
 
-async fn takes(client: &LockClient, name: &str) {
+async fn assert_can_acquire(client: &LockClient, name: &str) {
     drop(client.acquire_timeout(name, Mode::Exclusive, DEADLINE).await.expect("the lock is free"));
 }
 
@@ -120,7 +120,7 @@ fn run(test: impl Future<Output = ()>) {
 }
 
 /// Connects as a member, and returns the reason for the rejection.
-async fn speaks_as_member(at: &Endpoint, tls: &Tls, sender: u64) -> String {
+async fn connect_as_member(at: &Endpoint, tls: &Tls, sender: u64) -> String {
     let hello = Hello { role: Role::Peer, cluster: 0, sender, secret: 7 };
     match wire::dial(Some((tls, Expected::AnyMember)), at, &hello, DEADLINE).await {
         Err(DialError::Refused(reason)) => reason,
@@ -130,12 +130,12 @@ async fn speaks_as_member(at: &Endpoint, tls: &Tls, sender: u64) -> String {
 }
 
 #[test]
-fn members_with_tls_serve_their_clients_and_refuse_others_with_the_reason() {
+fn tls_members_serve_their_own_clients_and_reject_others_with_a_reason() {
     run(async {
-        let secured = Secured::start(&[]);
+        let secured = TlsCluster::start(&[]);
         let endpoints = secured.cluster.endpoints();
         let ours = secured.connect("indexer-7").await;
-        takes(&ours, "a").await;
+        assert_can_acquire(&ours, "a").await;
 
         let strangers = authority();
         let dir = tempfile::tempdir().expect("a directory");
@@ -153,13 +153,13 @@ fn members_with_tls_serve_their_clients_and_refuse_others_with_the_reason() {
             let builder = tls.into_iter().fold(builder, |builder, tls| builder.tls(tls.clone()));
             let line = builder.connect().await.expect_err("refused").to_string();
             assert!(line.contains(words), "{line}");
-            takes(&ours, "b").await;
+            assert_can_acquire(&ours, "b").await;
         }
         let issued = secured.authority.issue(&client("late"), SystemTime::now() - DAY).expect("issued");
         write(&dir.path().join("ca.crt"), &secured.authority.issued().certificate);
         let late = Tls::client(write_pair(dir.path(), "late", &issued, CLUSTER)).expect_err("it is over").to_string();
         assert!(late.contains("late.crt: this certificate has expired"), "{late}");
-        takes(&ours, "c").await;
+        assert_can_acquire(&ours, "c").await;
         let log = fs::read_to_string(secured.cluster.log(1)).expect("its log");
         assert!(log.contains("a TLS handshake failed"), "{log}");
     });
@@ -168,7 +168,7 @@ fn members_with_tls_serve_their_clients_and_refuse_others_with_the_reason() {
 #[test]
 fn sessions_with_tls_share_a_connection_and_keep_their_locks_when_the_primary_hangs() {
     run(async {
-        let secured = Secured::start(&[]);
+        let secured = TlsCluster::start(&[]);
         let cluster = &secured.cluster;
         let holder = secured.connect("indexer-7").await;
         let guard = holder.acquire("a", Mode::Exclusive).await.expect("it is free");
@@ -178,13 +178,13 @@ fn sessions_with_tls_share_a_connection_and_keep_their_locks_when_the_primary_ha
         let primary = (1..=3).find(|id| shows(*id, r#"plumeria_requests_total{kind="attach"} 2"#)).expect("a primary");
         cluster.signal(primary, Signal::STOP).expect("it runs");
 
-        takes(&holder, "b").await;
-        takes(&second, "d").await;
+        assert_can_acquire(&holder, "b").await;
+        assert_can_acquire(&second, "d").await;
         assert!(guard.is_valid() && second_guard.is_valid());
         drop(guard);
         let others = (1..=3).filter(|id| *id != primary);
         let endpoints: Vec<_> = others.clone().map(|id| cluster.endpoint(id)).collect();
-        takes(&connect(&endpoints, secured.tls(&client("indexer-8"))).await, "a").await;
+        assert_can_acquire(&connect(&endpoints, secured.tls(&client("indexer-8"))).await, "a").await;
         for id in others {
             assert!(shows(id, r#"plumeria_refusals_total{reason="denied"} 0"#), "the session's owner was not known");
         }
@@ -192,29 +192,29 @@ fn sessions_with_tls_share_a_connection_and_keep_their_locks_when_the_primary_ha
 }
 
 #[test]
-fn only_its_own_certificate_speaks_for_a_member() {
+fn a_member_can_authenticate_only_with_its_own_certificate() {
     run(async {
-        let secured = Secured::start(&[]);
-        takes(&secured.connect("indexer-7").await, "a").await;
+        let secured = TlsCluster::start(&[]);
+        assert_can_acquire(&secured.connect("indexer-7").await, "a").await;
         let at = secured.endpoint(1);
-        let line = speaks_as_member(&at, &secured.tls(&client("indexer-7")), 2).await;
+        let line = connect_as_member(&at, &secured.tls(&client("indexer-7")), 2).await;
         assert!(line.contains("a certificate for indexer-7 is not valid for member-2.plumeria"), "{line}");
-        let line = speaks_as_member(&at, &secured.tls(&member(3)), 2).await;
+        let line = connect_as_member(&at, &secured.tls(&member(3)), 2).await;
         assert!(line.contains("is not valid for member-2.plumeria"), "{line}");
         let other_cluster = Holder::Member(2, "other".into());
-        let line = speaks_as_member(&at, &secured.tls(&other_cluster), 2).await;
+        let line = connect_as_member(&at, &secured.tls(&other_cluster), 2).await;
         assert!(line.contains("is not valid for member-2.plumeria"), "{line}");
     });
 }
 
 #[test]
-fn the_ca_is_changed_while_the_cluster_serves_and_a_damaged_file_changes_nothing() {
+fn the_ca_is_rotated_without_downtime_and_a_damaged_file_is_ignored() {
     run(async {
-        let secured = Secured::start(&[]);
+        let secured = TlsCluster::start(&[]);
         let endpoints = secured.cluster.endpoints();
         let dir = secured.dir.path();
         let ours = secured.connect("indexer-7").await;
-        takes(&ours, "a").await;
+        assert_can_acquire(&ours, "a").await;
         let new = authority();
         let new_dir = tempfile::tempdir().expect("a directory");
         let old_pem = &secured.authority.issued().certificate;
@@ -228,7 +228,7 @@ fn the_ca_is_changed_while_the_cluster_serves_and_a_damaged_file_changes_nothing
         write(&dir.join("member-1.crt"), "half a certificate");
         until_async("damage is logged", async || log().contains("the new TLS files are invalid")).await;
         assert_eq!(log().matches("the new TLS files are invalid").count(), 1, "once, not at each look");
-        takes(&secured.connect("indexer-9").await, "b").await;
+        assert_can_acquire(&secured.connect("indexer-9").await, "b").await;
 
         for id in 1..=3 {
             let issued = secured.authority.issue(&member(id), SystemTime::now() + DAY).expect("issued");
@@ -242,16 +242,16 @@ fn the_ca_is_changed_while_the_cluster_serves_and_a_damaged_file_changes_nothing
             until_async("the new CA is believed", async || member_status(endpoint, Some(&newcomer)).await.is_ok())
                 .await;
         }
-        takes(&connect(&endpoints, newcomer).await, "c").await;
-        takes(&ours, "d").await;
+        assert_can_acquire(&connect(&endpoints, newcomer).await, "c").await;
+        assert_can_acquire(&ours, "d").await;
     });
 }
 
 #[test]
 fn an_operator_with_a_certificate_is_answered_by_the_primary() {
     run(async {
-        let secured = Secured::start(&[]);
-        takes(&secured.connect("indexer-7").await, "a").await;
+        let secured = TlsCluster::start(&[]);
+        assert_can_acquire(&secured.connect("indexer-7").await, "a").await;
         let operator = secured.tls(&client("operator"));
         let endpoint = secured.cluster.endpoint(1);
         let change = MemberChange::Remove { member: 9 };
@@ -276,7 +276,7 @@ fn access_rules_apply_to_semaphores_and_marks_as_to_locks() {
         let rules = tempfile::tempdir().expect("a directory");
         let path = rules.path().join("access.toml");
         write(&path, RULES);
-        let secured = Secured::start(&[("LOCK_SERVER_ACCESS_RULES", &path.display().to_string())]);
+        let secured = TlsCluster::start(&[("LOCK_SERVER_ACCESS_RULES", &path.display().to_string())]);
         let indexer = secured.connect("indexer-7").await;
         let operator = secured.connect("operator").await;
         let acquire = async |name| indexer.semaphore(name, 9).expect("a semaphore").acquire().await;
@@ -314,12 +314,12 @@ fn access_rules_apply_to_semaphores_and_marks_as_to_locks() {
 }
 
 #[test]
-fn a_request_that_no_access_rule_allows_is_refused_with_the_reason() {
+fn a_request_that_no_access_rule_allows_is_rejected_with_a_reason() {
     run(async {
         let rules = tempfile::tempdir().expect("a directory");
         let path = rules.path().join("access.toml");
         write(&path, RULES);
-        let secured = Secured::start(&[("LOCK_SERVER_ACCESS_RULES", &path.display().to_string())]);
+        let secured = TlsCluster::start(&[("LOCK_SERVER_ACCESS_RULES", &path.display().to_string())]);
         let indexer = secured.connect("indexer-7").await;
         let operator = secured.connect("operator").await;
         let denied = async |client: &LockClient, name: &str| match client.acquire(name, Mode::Exclusive).await {

@@ -37,7 +37,12 @@ async fn connect(cluster: &Cluster, name: &str) -> LockClient {
 }
 
 /// Starts an acquire, and returns once it is the last of this many waiters.
-async fn queued(client: &LockClient, limit: u32, weight: u32, waiters: usize) -> tokio::task::JoinHandle<Permit> {
+async fn enqueue_acquire(
+    client: &LockClient,
+    limit: u32,
+    weight: u32,
+    waiters: usize,
+) -> tokio::task::JoinHandle<Permit> {
     let semaphore = client.semaphore("encode", limit).and_then(|all| all.with_weight(weight)).expect("a size");
     let acquire = tokio::spawn(async move { semaphore.acquire().await.expect("a permit") });
     until_async("it waits", async || {
@@ -59,7 +64,7 @@ fn hour_at(time: SystemTime) -> Period {
 }
 
 #[test]
-fn l33_permits_are_granted_in_order_with_the_lowest_free_slot_also_after_a_fail_over() {
+fn l33_permits_are_granted_in_order_with_the_lowest_free_slot_even_after_a_failover() {
     on_a_cluster(async |cluster| {
         let one = connect(cluster, "one").await;
         let other = connect(cluster, "other").await;
@@ -69,9 +74,9 @@ fn l33_permits_are_granted_in_order_with_the_lowest_free_slot_also_after_a_fail_
         assert!((first.slot(), second.slot()) == (0, 1) && first.token() < second.token());
         let _lock = other.acquire("encode", Mode::Exclusive).await.expect("locks have other names");
 
-        let large = queued(&other, 3, 2, 1).await;
+        let large = enqueue_acquire(&other, 3, 2, 1).await;
         assert!(encode.try_acquire().await.expect("an answer").is_none(), "it fits, but must not overtake");
-        let small = queued(&one, 3, 1, 2).await;
+        let small = enqueue_acquire(&one, 3, 1, 2).await;
         let error = encode.acquire_timeout(Duration::from_millis(50)).await.expect_err("others wait");
         assert!(error.to_string().starts_with("no permit was acquired within 50 ms"), "{error}");
 
@@ -99,7 +104,7 @@ fn l23_a_forced_permit_counts_until_its_holder_drops_it_and_a_watch_reports_each
         let mut watch = operator.watch_semaphores("enc");
         assert_matches!(watch.next().await, Ok(SemaphoreEvent::State { semaphores, .. }) if semaphores.is_empty());
         let permit = holder.semaphore("encode", 1).expect("a semaphore").acquire().await.expect("free");
-        let next = queued(&operator, 1, 1, 1).await;
+        let next = enqueue_acquire(&operator, 1, 1, 1).await;
         let force = ForceRelease { name: permit.name().clone(), token: permit.token(), now: false };
         assert_eq!(operator.force_permit(force).await.expect("an answer")[0].session, holder.session());
         permit.lost().await;
@@ -201,7 +206,7 @@ fn l35_a_period_has_one_run_also_after_a_restart_of_all_members_without_sessions
 }
 
 #[test]
-fn l39_the_metrics_of_the_primary_count_a_hung_an_overdue_and_a_failed_job() {
+fn l39_primary_metrics_count_hung_overdue_and_failed_jobs() {
     on_a_cluster(async |cluster| {
         let client = connect(cluster, "cron").await;
         let past = hour_at(SystemTime::now() - 2 * HOUR);
@@ -251,7 +256,7 @@ fn the_wait_graph_shows_a_deadlock_through_a_lock_and_a_semaphore() {
         let other = connect(cluster, "other").await;
         let _guard = one.acquire("index", Mode::Exclusive).await.expect("free");
         let _permit = other.semaphore("encode", 1).expect("a semaphore").acquire().await.expect("free");
-        let waiter = queued(&one, 1, 1, 1).await;
+        let waiter = enqueue_acquire(&one, 1, 1, 1).await;
         assert_eq!(one.deadlocks("").await, Ok(Vec::new()));
         let mut index = pin!(other.acquire("index", Mode::Shared));
         assert!(futures::poll!(&mut index).is_pending());

@@ -31,7 +31,7 @@ impl Versions {
         let mut revisions = Vec::new();
         for id in 1..=4 {
             let real = format!("{}:{}", cluster.places()[&id].host, 7000 + id);
-            cluster.set_through(id, vec!["env".into(), format!("LOCK_SERVER_LISTEN={real}")]);
+            cluster.set_launcher(id, vec!["env".into(), format!("LOCK_SERVER_LISTEN={real}")]);
             let listener = TcpListener::bind(cluster.endpoint(id)).await?;
             let shown = Arc::new(AtomicU32::new(NEW));
             revisions.push(Arc::clone(&shown));
@@ -59,7 +59,7 @@ impl Versions {
     }
 
     /// Waits until an active primary reports a matching status.
-    async fn primary_with(&self, holds: impl Fn(&MemberStatus) -> bool) -> MemberStatus {
+    async fn wait_for_primary_status(&self, holds: impl Fn(&MemberStatus) -> bool) -> MemberStatus {
         let is_it =
             |status: &MemberStatus| status.serving && status.role == lock_client::Role::Primary && holds(status);
         found("a primary", async || self.cluster.statuses().await.into_values().find(is_it)).await
@@ -68,8 +68,9 @@ impl Versions {
     /// Checks that the member is not counted and receives no ops, and that both sides report the reason.
     async fn expect_excluded(&self, id: u64) -> Checked<()> {
         let reason = format!("ignoring member {id}, because its version is too old");
-        let primary =
-            self.primary_with(|status| status.waits_for.as_ref().is_some_and(|why| why.contains(&reason))).await;
+        let primary = self
+            .wait_for_primary_status(|status| status.waits_for.as_ref().is_some_and(|why| why.contains(&reason)))
+            .await;
         assert!(!primary.view.expect("a view").in_sync.contains(&id));
         let _guard = self.connect().await?.acquire(format!("without/{id}").as_str(), Mode::Exclusive).await?;
         found("the reason in the log", async || std::fs::read_to_string(self.cluster.log(id)).ok()?.find(&reason))
@@ -107,7 +108,7 @@ fn l36_a_new_cluster_grants_its_first_permit_and_job_after_a_restart_without_its
         let mut versions = Versions::start().await?;
         // Each view has at most one barrier, so another op is committed.
         let first = versions
-            .primary_with(|status| status.view.as_ref().is_some_and(|view| status.commit_op > view.id))
+            .wait_for_primary_status(|status| status.view.as_ref().is_some_and(|view| status.commit_op > view.id))
             .await
             .id;
         versions.cluster.stop(first, Blow::Kill).await?;
@@ -128,7 +129,7 @@ fn l36_an_older_member_that_is_added_gets_no_ops_and_counts_only_after_its_upgra
         let mut versions = Versions::start().await?;
         let add = MemberChange::Add { member: 4, address: versions.cluster.endpoint(4), witness: false };
         found("a view with four members", async || {
-            let primary = versions.primary_with(|_| true).await;
+            let primary = versions.wait_for_primary_status(|_| true).await;
             drop(change_members(&versions.cluster.endpoint(primary.id), None, add.clone()).await);
             primary.view.filter(|view| view.members.len() == 4)
         })
@@ -136,7 +137,9 @@ fn l36_an_older_member_that_is_added_gets_no_ops_and_counts_only_after_its_upgra
         versions.restart(4, OLD).await?;
         versions.expect_excluded(4).await?;
         versions.restart(4, NEW).await?;
-        versions.primary_with(|status| status.view.as_ref().is_some_and(|view| view.in_sync.contains(&4))).await;
+        versions
+            .wait_for_primary_status(|status| status.view.as_ref().is_some_and(|view| view.in_sync.contains(&4)))
+            .await;
         Ok(())
     });
 }

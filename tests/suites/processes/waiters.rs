@@ -25,7 +25,7 @@ fn requests(cluster: &Cluster, members: &[u64], kind: &str) -> Checked<u64> {
     Ok(lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok()).sum())
 }
 
-async fn until_requests(cluster: &Cluster, members: &[u64], kind: &str, count: u64) -> Checked<()> {
+async fn wait_for_requests(cluster: &Cluster, members: &[u64], kind: &str, count: u64) -> Checked<()> {
     let began = Instant::now();
     while requests(cluster, members, kind)? < count {
         assert!(began.elapsed() < DEADLINE, "fewer than {count} requests of the kind {kind}");
@@ -78,11 +78,11 @@ async fn idle_waiters(clients: u64, count: u64) -> Checked<()> {
     let old_acquires = requests(&cluster, &others, "acquire")?;
     let old_lists = requests(&cluster, &others, "query")?;
     cluster.stop(old.primary, Blow::Kill).await?;
-    until_requests(&cluster, &others, "query", old_lists + clients).await?;
+    wait_for_requests(&cluster, &others, "query", old_lists + clients).await?;
     let began = Instant::now();
     let before = requests(&cluster, &others, "")?;
     let renewals = requests(&cluster, &others, "keep_alive")?;
-    until_requests(&cluster, &others, "keep_alive", renewals + (clients + 1) * short_or_long(2, 8)).await?;
+    wait_for_requests(&cluster, &others, "keep_alive", renewals + (clients + 1) * short_or_long(2, 8)).await?;
     let idle = requests(&cluster, &others, "")? - before;
     let rate = idle as f64 / began.elapsed().as_secs_f64();
     let acquires = requests(&cluster, &others, "acquire")? - old_acquires;
@@ -110,7 +110,7 @@ fn with_flushes_of_200_ms_a_release_overtakes_20_000_acquires_of_its_client() {
     run_test(async {
         let hosts = Hosts::new()?;
         let mut cluster = Cluster::new(server(), Cluster::loopback(1)?)?;
-        cluster.set_through(1, hosts.entrance(1)?);
+        cluster.set_launcher(1, hosts.entrance(1)?);
         cluster.launch(1)?;
         cluster.agree_on_any_view().await?;
         let client = LockClient::builder(cluster.endpoints()).connect().await?;

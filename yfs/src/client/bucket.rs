@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use reqwest::header::{HeaderMap, HeaderValue};
 
 use super::credentials::Credentials;
-use super::transport::{Connector, SILENCE_MAX, Shared};
+use super::transport::{Connector, IDLE_TIMEOUT, Shared};
 use super::uplink::Uplink;
 use crate::model::change::{BucketAddress, ExtentId, MountId};
 use crate::model::limits::{BLOCK_BYTES, EXTENT_MAX_BLOCKS, OPERATION_TIMEOUT};
@@ -38,17 +38,17 @@ const ID: &str = "id";
 const WARNING_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a request's first attempt may go without progress. This doubles after each attempt that times out, because
 /// the server may just be slow. Three such attempts fit within an operation's timeout.
-const SILENCE_FIRST: Duration = Duration::from_secs(3);
+const FIRST_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay after the first attempt, which doubles with each retry.
-const PAUSE_FIRST: Duration = Duration::from_millis(100);
+const FIRST_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Maximum number of attempts per request.
 const ATTEMPTS: u32 = 4;
 /// Number of responses that must all report missing or damaged data before it counts as lost.
-const BAD_ANSWERS: u32 = 3;
+const BAD_RESPONSES_UNTIL_LOST: u32 = 3;
 /// Maximum number of concurrent single-object deletions.
-const DELETES_AT_ONCE: usize = 16;
+const CONCURRENT_DELETES_MAX: usize = 16;
 /// Substrings of the responses with which servers report that they are out of space.
-const FULL: [&str; 2] = ["507 Insufficient Storage", "QuotaExceeded"];
+const OUT_OF_SPACE_ERRORS: [&str; 2] = ["507 Insufficient Storage", "QuotaExceeded"];
 
 #[derive(Debug)]
 pub(crate) struct Bucket {
@@ -119,10 +119,10 @@ impl Bucket {
     pub(crate) async fn prepare(&self) -> Result<(), String> {
         let probe = self.path("probe");
         let failed = |error| self.describe(&error);
-        self.write_note("probe", "yfs\n".into()).await?;
+        self.write_small_object("probe", "yfs\n".into()).await?;
         self.batches.list(Some(&self.root)).next().await.transpose().map_err(failed)?;
         self.delete_one(&probe).await?;
-        self.write_note(ID, "yfs\n".into()).await?;
+        self.write_small_object(ID, "yfs\n".into()).await?;
         self.check().await
     }
 
@@ -141,7 +141,7 @@ impl Bucket {
     }
 
     /// Reads a small object stored alongside the extents. Returns `None` if the server says that it does not exist.
-    pub(crate) async fn read_note(&self, name: &str) -> Result<Option<Bytes>, String> {
+    pub(crate) async fn read_small_object(&self, name: &str) -> Result<Option<Bytes>, String> {
         let path = &self.path(name);
         match repeat(|| async move { self.objects.get(path).await?.bytes().await }).await {
             Ok(text) => Ok(Some(text)),
@@ -151,7 +151,7 @@ impl Bucket {
     }
 
     /// Creates or replaces a small object alongside the extents.
-    pub(crate) async fn write_note(&self, name: &str, text: String) -> Result<(), String> {
+    pub(crate) async fn write_small_object(&self, name: &str, text: String) -> Result<(), String> {
         let path = self.path(name);
         let data = text.into();
         repeat(|| self.upload(&path, &data)).await.map_err(|error| self.describe(&error))
@@ -190,7 +190,7 @@ impl Bucket {
         let stored = Bytes::from(stored);
         let attempt = || async {
             let upload = self.uplink.admit(stored.len() as u64).await;
-            if !is_needed() && self.uplink.works() {
+            if !is_needed() && self.uplink.last_upload_succeeded() {
                 return Ok(());
             }
             let result = self.upload(&path, &stored).await;
@@ -198,12 +198,12 @@ impl Bucket {
             result
         };
         // Each attempt waits for its turn, so without an overall limit, an outage would be reported too late.
-        repeat_within(OPERATION_TIMEOUT, attempt).await.map_err(|error| WriteError(self.describe(&error)))
+        retry_within(OPERATION_TIMEOUT, attempt).await.map_err(|error| WriteError(self.describe(&error)))
     }
 
     /// Reads blocks from an extent, stopping at its end.
     pub(crate) async fn get(&self, extent: ExtentId, first: u32, count: u32) -> Result<Bytes, ReadError> {
-        for _ in 1..BAD_ANSWERS {
+        for _ in 1..BAD_RESPONSES_UNTIL_LOST {
             match self.get_once(extent, first, count).await {
                 Err(ReadError::Lost(_)) => {}
                 result => return result,
@@ -252,7 +252,7 @@ impl Bucket {
                 return Ok(());
             }
         }
-        for some in paths.chunks(DELETES_AT_ONCE) {
+        for some in paths.chunks(CONCURRENT_DELETES_MAX) {
             futures::future::try_join_all(some.iter().map(|path| self.delete_one(path))).await?;
         }
         Ok(())
@@ -295,20 +295,20 @@ impl Bucket {
 
 /// Sends a request with retries. The S3 client has separate error kinds for final responses, such as 403 and 404.
 async fn repeat<T, F: Future<Output = object_store::Result<T>>>(request: impl Fn() -> F) -> object_store::Result<T> {
-    repeat_within(Duration::MAX, request).await
+    retry_within(Duration::MAX, request).await
 }
 
 /// Like [`repeat`], but starts no new attempt after `limit`.
-async fn repeat_within<T, F: Future<Output = object_store::Result<T>>>(
+async fn retry_within<T, F: Future<Output = object_store::Result<T>>>(
     limit: Duration,
     request: impl Fn() -> F,
 ) -> object_store::Result<T> {
     let mut attempt = 0;
-    let mut silence = SILENCE_FIRST;
+    let mut silence = FIRST_IDLE_TIMEOUT;
     let first = Instant::now();
     loop {
         let began = Instant::now();
-        match SILENCE_MAX.scope(silence, request()).await {
+        match IDLE_TIMEOUT.scope(silence, request()).await {
             Err(error @ object_store::Error::Generic { .. })
                 if attempt + 1 < ATTEMPTS && first.elapsed() < limit && !is_full(&error.to_string()) =>
             {
@@ -319,13 +319,13 @@ async fn repeat_within<T, F: Future<Output = object_store::Result<T>>>(
         if began.elapsed() >= silence {
             silence *= 2;
         }
-        tokio::time::sleep(PAUSE_FIRST * (1 << attempt)).await;
+        tokio::time::sleep(FIRST_RETRY_DELAY * (1 << attempt)).await;
         attempt += 1;
     }
 }
 
 fn is_full(error: &str) -> bool {
-    FULL.iter().any(|part| error.contains(part))
+    OUT_OF_SPACE_ERRORS.iter().any(|part| error.contains(part))
 }
 
 fn checksum(extent: ExtentId, number: u32, block: &[u8]) -> [u8; 4] {
@@ -349,7 +349,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_ends_before_the_token_that_the_server_repeats() {
+    fn an_error_message_is_truncated_before_a_token_echoed_by_the_server() {
         let address = BucketAddress { name: "a".into(), prefix: "b".into(), endpoint: "c".into(), region: "d".into() };
         let answer = "400: <Error><Code>ExpiredToken</Code><Message>Too old.</Message><Token-0>marmalade</Token-0>";
         let line = describe(&address, &std::io::Error::other(answer));

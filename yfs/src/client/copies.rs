@@ -28,7 +28,7 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// [`OPERATION_TIMEOUT`], because their disks may be slow.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for the other members once a majority has an extent. Those that miss it copy it later.
-const GRACE: Duration = Duration::from_millis(100);
+const STRAGGLER_WAIT: Duration = Duration::from_millis(100);
 /// Delay before retrying an extent that too few members have stored.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Maximum number of concurrent reads. A member accepts 256 calls per connection, and some are needed for writes.
@@ -73,7 +73,7 @@ impl Copies {
     }
 
     /// Treats these connections and those of `store` as sharing one link.
-    pub(crate) fn beside(self, store: &StoreClient) -> Self {
+    pub(crate) fn sharing_link_with(self, store: &StoreClient) -> Self {
         Copies { link: store.link.clone(), ..self }
     }
 
@@ -157,12 +157,12 @@ impl Copies {
     /// Queries all members for their status, including members that we only learn about from the others.
     pub(crate) async fn reports(&self) -> Vec<(Endpoint, Result<Report, String>)> {
         let before = self.members();
-        let reports = self.ask_all().await;
-        if self.members().iter().all(|member| before.contains(member)) { reports } else { self.ask_all().await }
+        let reports = self.query_all().await;
+        if self.members().iter().all(|member| before.contains(member)) { reports } else { self.query_all().await }
     }
 
     /// Queries all known addresses for their status, records what they report, and returns the responses.
-    async fn ask_all(&self) -> Vec<(Endpoint, Result<Report, String>)> {
+    async fn query_all(&self) -> Vec<(Endpoint, Result<Report, String>)> {
         let asked = self.slots().into_iter().map(async |slot| {
             let status = status_of(&slot.endpoint, self.tls.as_ref()).await;
             *slot.free_bytes.lock() = status.as_ref().ok().map(|(status, _)| status.free_bytes);
@@ -193,13 +193,13 @@ impl Copies {
         // A store without a database has a fixed membership.
         let has_database = newest.id.is_some();
         if has_database {
-            self.follow(&newest.members);
+            self.adopt_member_list(&newest.members);
         }
     }
 
     /// Switches to the members that the store lists. An address stays in use as long as a member responds there,
     /// because this host may reach it at a different address than the other members do.
-    fn follow(&self, listed: &[(u64, String)]) {
+    fn adopt_member_list(&self, listed: &[(u64, String)]) {
         let slots = self.slots();
         let mut members = Vec::new();
         for slot in &slots {
@@ -210,7 +210,7 @@ impl Copies {
 
         // The listed address is only needed if the member responds at none of the known ones.
         for (id, address) in listed {
-            if !is_reached(&slots, *id)
+            if !is_reachable(&slots, *id)
                 && let Ok(address) = address.parse::<Endpoint>()
                 && !members.contains(&address)
             {
@@ -269,7 +269,7 @@ impl Copies {
                 // Once a majority has the extent, a slow member must not delay the write. It will copy the extent
                 // later.
                 let next = if copies.len() >= majority {
-                    timeout(GRACE, answers.next()).await.unwrap_or(None)
+                    timeout(STRAGGLER_WAIT, answers.next()).await.unwrap_or(None)
                 } else {
                     answers.next().await
                 };
@@ -299,7 +299,7 @@ impl Copies {
 
     async fn put_to(&self, slot: &Slot, extent: ExtentId, data: &Bytes, limit: Duration) -> Result<CopyId, String> {
         let member = self.member(slot).await?;
-        let answer = member.answer(limit, member.client.put_extent(context(), extent, data.clone())).await;
+        let answer = member.await_response(limit, member.client.put_extent(context(), extent, data.clone())).await;
         member.refuses.store(matches!(answer, Some(Ok(Err(_)))), Ordering::Relaxed);
         let answer = answer.ok_or_else(|| format!("{}: {}", slot.endpoint, no_response(limit)));
         match answer.and_then(|answer| answer.map_err(|error| format!("{}: {}", slot.endpoint, describe(&error)))) {
@@ -329,7 +329,8 @@ impl Copies {
         for index in (0..slots.len()).map(|index| (start + index) % slots.len()) {
             let slot = &slots[index];
             let Ok(member) = self.member(slot).await else { continue };
-            match member.answer(ANSWER_TIMEOUT, member.client.get_extent(context(), extent, first, count)).await {
+            match member.await_response(ANSWER_TIMEOUT, member.client.get_extent(context(), extent, first, count)).await
+            {
                 Some(Ok(Some(data))) if !data.is_empty() && data.len().is_multiple_of(BLOCK_BYTES) => {
                     self.reads_from.store(index, Ordering::Relaxed);
                     return Some(data);
@@ -407,7 +408,7 @@ async fn salvage_from_bucket(bucket: &Bucket, extent: ExtentId, wanted: &[u32]) 
 }
 
 /// Whether the member with this id responds at one of the addresses.
-fn is_reached(slots: &[Arc<Slot>], id: u64) -> bool {
+fn is_reachable(slots: &[Arc<Slot>], id: u64) -> bool {
     slots.iter().any(|slot| slot.is_answering() && *slot.id.lock() == Some(id))
 }
 
@@ -432,7 +433,7 @@ impl Slot {
         // An address that has never responded could belong to any member.
         let Some(id) = last_id else { return true };
         let is_listed = listed.iter().any(|(other, _)| *other == id);
-        is_listed && (self.is_answering() || !is_reached(all, id))
+        is_listed && (self.is_answering() || !is_reachable(all, id))
     }
 
     /// Closes a broken connection, unless another request has already replaced it.

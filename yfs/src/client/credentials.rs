@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn env_files_and_files_of_aws_are_read_and_incomplete_ones_are_refused() {
+    fn env_files_and_aws_credentials_files_are_parsed_and_incomplete_ones_are_rejected() {
         let keys = Ok(AwsCredential { key_id: "a".into(), secret_key: "b/c=".into(), token: None });
         assert_eq!(KeyFile::parse("# keys\r\nexport AWS_ACCESS_KEY_ID=\"a\"\r\nAWS_SECRET_ACCESS_KEY=b/c=\r\n"), keys);
         assert_eq!(KeyFile::parse("[default]\naws_access_key_id = a\naws_secret_access_key = b/c=\n"), keys);
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_in_place_of_their_file_are_not_repeated() {
+    fn keys_passed_instead_of_a_file_name_are_not_echoed() {
         let error = |source: &str| Credentials::read(source.as_ref()).expect_err("no such file");
         for keys in ["marmalade", "heron:marmalade/toast", "KEY=marmalade/toast"] {
             assert!(error(keys).starts_with("--bucket-credentials") && !error(keys).contains("marmalade"), "{keys}");

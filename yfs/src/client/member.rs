@@ -61,7 +61,7 @@ impl Member {
         let own = traffic.clone();
         let shared = link.clone();
         let is_useless = Arc::clone(&refuses);
-        let transport = receipts::receiving(connection, move || {
+        let transport = receipts::client_transport(connection, move || {
             own.on_progress();
             if !is_useless.load(Ordering::Relaxed) {
                 shared.on_progress();
@@ -82,7 +82,7 @@ impl Member {
 
     /// Waits for the response to a request. Returns `None` once the link has made no progress for `limit`. Other
     /// connections can crowd this one out, so their progress counts too, for at most [`OPERATION_TIMEOUT`].
-    pub(super) async fn answer<T>(&self, limit: Duration, request: impl Future<Output = T>) -> Option<T> {
+    pub(super) async fn await_response<T>(&self, limit: Duration, request: impl Future<Output = T>) -> Option<T> {
         let mut request = std::pin::pin!(request);
         let mut left = limit;
         let began = Instant::now();
@@ -100,7 +100,7 @@ impl Member {
     where
         F: Future<Output = Result<T, RpcError>>,
     {
-        let answer = self.answer(OPERATION_TIMEOUT, request(&self.client)).await;
+        let answer = self.await_response(OPERATION_TIMEOUT, request(&self.client)).await;
         answer.ok_or_else(|| no_response(OPERATION_TIMEOUT))?.map_err(|error| describe(&error))
     }
 }

@@ -113,7 +113,12 @@ impl StoreClient {
             if member.cluster != 0 {
                 return Ok(member.cluster);
             }
-            self.leave(&member, "the store has not been created yet; run 'yfs init' if it is new".into(), None).await;
+            self.try_next_member(
+                &member,
+                "the store has not been created yet; run 'yfs init' if it is new".into(),
+                None,
+            )
+            .await;
         }
     }
 
@@ -141,7 +146,7 @@ impl StoreClient {
             let commands = vec![command.clone()];
             async move { client.execute(context, commands).await }.boxed()
         };
-        match self.call_for(ANSWER_TIMEOUT, ask).await?.0.pop() {
+        match self.call_with_responder(ANSWER_TIMEOUT, ask).await?.0.pop() {
             Some(Ok(Done::Executed(count))) => Ok(count),
             Some(Err(denial @ Denial::Impossible(_))) => Err(StoreError::Refused(Refusal::Denied(denial))),
             _ => Err(StoreError::WrongAnswer),
@@ -160,7 +165,7 @@ impl StoreClient {
     /// Upgrades the store to use a database. The inner error says why that is not possible.
     pub(crate) async fn upgrade(&self) -> Result<Result<(), String>, StoreError> {
         let upgrade = |client: StoreServiceClient, context| async move { client.upgrade(context).await }.boxed();
-        Ok(self.call_for(ANSWER_TIMEOUT, upgrade).await?.0)
+        Ok(self.call_with_responder(ANSWER_TIMEOUT, upgrade).await?.0)
     }
 
     /// Changes the membership. The inner error says why that is not possible.
@@ -169,7 +174,7 @@ impl StoreClient {
             let change = change.clone();
             async move { client.change_members(context, change).await }.boxed()
         };
-        Ok(self.call_for(OPERATION_TIMEOUT, ask).await?.0)
+        Ok(self.call_with_responder(OPERATION_TIMEOUT, ask).await?.0)
     }
 
     /// Returns those of the given extents that will never be needed again.
@@ -178,7 +183,7 @@ impl StoreClient {
             let extents = extents.to_vec();
             async move { client.unneeded(context, extents).await }.boxed()
         };
-        Ok(self.call_for(ANSWER_TIMEOUT, ask).await?.0)
+        Ok(self.call_with_responder(ANSWER_TIMEOUT, ask).await?.0)
     }
 
     /// Starts reading a state that includes all changes that were executed before the request.
@@ -186,7 +191,7 @@ impl StoreClient {
         let pins = extents == Extents::Pinned;
         let begin =
             move |client: StoreServiceClient, context| async move { client.read_state(context, pins).await }.boxed();
-        let (id, member) = self.call_for(ANSWER_TIMEOUT, begin).await?;
+        let (id, member) = self.call_with_responder(ANSWER_TIMEOUT, begin).await?;
         Ok(Reader { member, id })
     }
 
@@ -195,14 +200,14 @@ impl StoreClient {
         &self,
         request: impl Fn(StoreServiceClient, Context) -> Sent<T> + Send,
     ) -> Result<T, StoreError> {
-        Ok(self.call_for(ANSWER_TIMEOUT, request).await?.0)
+        Ok(self.call_with_responder(ANSWER_TIMEOUT, request).await?.0)
     }
 
     /// Sends a request, retrying until the primary responds. Returns the response and the member that sent it.
     ///
     /// `answer_timeout` applies to the first attempt. Fails if the primary rejects the request itself, if the members
     /// are outdated, or if no primary responds within [`OPERATION_TIMEOUT`].
-    async fn call_for<T: Send + 'static>(
+    async fn call_with_responder<T: Send + 'static>(
         &self,
         mut answer_timeout: Duration,
         request: impl Fn(StoreServiceClient, Context) -> Sent<T> + Send,
@@ -219,7 +224,7 @@ impl StoreClient {
             };
 
             // From the outside in, the nested results represent a timeout, a broken connection and a rejection.
-            let (problem, hint) = match member.answer(answer_timeout, sent).await {
+            let (problem, hint) = match member.await_response(answer_timeout, sent).await {
                 Some(Ok(Ok(answer))) => {
                     *self.silent_since.lock() = None;
                     self.search.lock().await.route.on_success();
@@ -239,7 +244,7 @@ impl StoreClient {
                     (problem, None)
                 }
             };
-            self.leave(&member, problem, hint).await;
+            self.try_next_member(&member, problem, hint).await;
         }
     }
 
@@ -290,7 +295,7 @@ impl StoreClient {
     }
 
     /// Moves on to another member, unless another request has already found one.
-    async fn leave(&self, member: &Arc<Member>, answer: String, hint: Option<String>) {
+    async fn try_next_member(&self, member: &Arc<Member>, answer: String, hint: Option<String>) {
         self.silent_since.lock().get_or_insert_with(Instant::now);
         let mut search = self.search.lock().await;
         if search.member.as_ref().is_some_and(|current| Arc::ptr_eq(current, member)) {

@@ -26,7 +26,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 tokio::task_local! {
     /// How long the current future's requests may go without progress. The default is [`OPERATION_TIMEOUT`].
-    pub(super) static SILENCE_MAX: Duration;
+    pub(super) static IDLE_TIMEOUT: Duration;
 }
 
 #[derive(Debug)]
@@ -65,7 +65,7 @@ struct Transport {
 #[async_trait::async_trait]
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let limit = SILENCE_MAX.try_with(|limit| *limit).unwrap_or(OPERATION_TIMEOUT);
+        let limit = IDLE_TIMEOUT.try_with(|limit| *limit).unwrap_or(OPERATION_TIMEOUT);
         let progress = Arc::new(Notify::new());
         let is_upload = request.method() == reqwest::Method::PUT;
         let mut progressed = Instant::now();

@@ -9,11 +9,11 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// Target time for the link to finish all uploads in flight.
-const BACKLOG: Duration = Duration::from_secs(2);
+const TARGET_DRAIN_TIME: Duration = Duration::from_secs(2);
 /// Bytes that are always allowed in flight. Two extents keep the link busy while one is waiting for its response.
 const WINDOW_MIN_BYTES: f64 = (2 << 20) as f64;
 /// Assumed speed before the first upload and after a failure, in bytes per second.
-const RATE_UNKNOWN: f64 = (256 << 10) as f64;
+const DEFAULT_RATE: f64 = (256 << 10) as f64;
 /// Factor by which an upload may be slower than expected.
 const TOLERANCE: f64 = 3.0;
 /// Upper bound on [`Uplink::drain_time`].
@@ -59,21 +59,22 @@ impl Uplink {
     }
 
     /// Whether the last upload succeeded.
-    pub(super) fn works(&self) -> bool {
+    pub(super) fn last_upload_succeeded(&self) -> bool {
         self.state.lock().rate.is_some()
     }
 
     /// Upper bound on how long the uploads in flight should take to leave all buffers.
     pub(super) fn drain_time(&self) -> Duration {
         let state = self.state.lock();
-        let seconds = TOLERANCE * state.running_bytes as f64 / state.rate.unwrap_or(RATE_UNKNOWN);
+        let seconds = TOLERANCE * state.running_bytes as f64 / state.rate.unwrap_or(DEFAULT_RATE);
         Duration::from_secs_f64(seconds.min(DRAIN_MAX.as_secs_f64()))
     }
 }
 
 impl State {
     fn is_full(&self) -> bool {
-        self.running_bytes as f64 >= WINDOW_MIN_BYTES.max(self.rate.unwrap_or(RATE_UNKNOWN) * BACKLOG.as_secs_f64())
+        self.running_bytes as f64
+            >= WINDOW_MIN_BYTES.max(self.rate.unwrap_or(DEFAULT_RATE) * TARGET_DRAIN_TIME.as_secs_f64())
     }
 }
 

@@ -256,7 +256,7 @@ pub(crate) struct Place {
 
 /// The space that a file system uses, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Used {
+pub(crate) struct SpaceUsed {
     /// Space in each member's memory.
     pub(crate) memory: u64,
     /// Space in extents, and in the database if the store has one.
@@ -269,7 +269,7 @@ pub(crate) enum Done {
     /// The mount was added.
     Joined(MountId),
     /// The changes have been applied, by this command or an earlier one. Contains the used space.
-    Committed(Used),
+    Committed(SpaceUsed),
     /// The locks are registered.
     Claimed,
     /// The first of the reserved numbers.

@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn the_times_of_a_file_grow_even_if_the_clock_is_behind() {
+    fn file_timestamps_increase_even_if_the_clock_is_behind() {
         let ahead = Time { seconds: 9_000_000_000, nanoseconds: 999_999_999 };
         assert_eq!(Time::after(ahead), Time { seconds: 9_000_000_001, nanoseconds: 0 });
         assert!(Time::after(Time::default()) > Time { seconds: 1_000_000_000, nanoseconds: 0 });

@@ -46,7 +46,7 @@ pub(crate) const WRITE_BACK: Duration = Duration::from_secs(1);
 pub(crate) const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How many inode numbers a mount reserves at a time.
-pub(crate) const NUMBERS: u64 = 4096;
+pub(crate) const INODE_NUMBERS_PER_BATCH: u64 = 4096;
 /// Maximum number of entries in one response. An entry takes at most 300 bytes.
 pub(crate) const ENTRIES_MAX: usize = 4096;
 /// Maximum number of blocks in one response.

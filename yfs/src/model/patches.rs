@@ -36,7 +36,7 @@ impl Patches {
     }
 
     /// Returns `block` with these patches applied. A short block is treated as padded with zeros.
-    pub(crate) fn over(&self, block: &[u8]) -> Bytes {
+    pub(crate) fn apply_to(&self, block: &[u8]) -> Bytes {
         let mut whole = block.to_vec();
         for (offset, bytes) in &self.0 {
             overwrite(&mut whole, *offset, bytes);
@@ -81,7 +81,7 @@ mod tests {
                 let range = start * STEP..(start + length).min(16) * STEP;
                 expected[range.clone()].fill(fill);
                 patches.add(range.start, &expected[range]);
-                prop_assert!(patches.over(&[255; BLOCK_BYTES]) == expected);
+                prop_assert!(patches.apply_to(&[255; BLOCK_BYTES]) == expected);
                 prop_assert_eq!(patches.whole().is_some(), !expected.contains(&255));
             }
         }

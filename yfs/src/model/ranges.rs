@@ -74,7 +74,7 @@ impl RangeLock {
     }
 
     /// The lock being waited for, if this entry is a wait. Only an `flock` lock ends at the maximum value.
-    fn wanted(&self) -> Option<RangeLock> {
+    fn awaited_lock(&self) -> Option<RangeLock> {
         let kind = if self.end == u64::MAX { Kind::File } else { Kind::Range };
         let owner = Owner { kind, number: self.owner.number & !WAIT_BIT, ..self.owner };
         (self.start & WAIT_BIT != 0).then_some(RangeLock { owner, start: self.start & !WAIT_BIT, ..*self })
@@ -100,7 +100,7 @@ impl Ranges {
     }
 
     /// Finds a claim held by a mount other than `mount`.
-    pub(crate) fn claim_of_other(&self, mount: MountId) -> Option<RangeLock> {
+    pub(crate) fn other_mounts_claim(&self, mount: MountId) -> Option<RangeLock> {
         self.0.iter().find(|lock| lock.is_claim() && lock.owner.mount != mount).copied()
     }
 
@@ -116,7 +116,7 @@ impl Ranges {
     /// The conflicting locks that earlier requests are waiting for. `own` is the new request's own wait.
     pub(crate) fn waits_before(&self, new: &RangeLock, own: Option<RangeLock>) -> impl Iterator<Item = RangeLock> {
         let earlier = self.0.iter().take_while(move |entry| Some(**entry) != own);
-        earlier.filter_map(RangeLock::wanted).filter(|wanted| wanted.excludes(new))
+        earlier.filter_map(RangeLock::awaited_lock).filter(|wanted| wanted.excludes(new))
     }
 
     /// The locks that requests are waiting for, even though no lock or earlier waiter is in their way.
@@ -124,7 +124,7 @@ impl Ranges {
         let is_free = move |wanted: &RangeLock| self.conflict(wanted).is_none();
         let is_first =
             move |wanted: &RangeLock| !self.waits_before(wanted, Some(wanted.to_wait())).any(|it| is_free(&it));
-        self.0.iter().filter_map(RangeLock::wanted).filter(is_free).filter(is_first)
+        self.0.iter().filter_map(RangeLock::awaited_lock).filter(is_free).filter(is_first)
     }
 
     /// Whether an owner holds any lock.
@@ -138,7 +138,7 @@ impl Ranges {
 
     /// Removes a mount's waits, but keeps its locks.
     pub(crate) fn forget_waits(&mut self, mount: MountId) {
-        self.0.retain(|entry| entry.owner.mount != mount || entry.wanted().is_none());
+        self.0.retain(|entry| entry.owner.mount != mount || entry.awaited_lock().is_none());
     }
 
     /// Number of locked ranges.
@@ -147,7 +147,7 @@ impl Ranges {
     }
 
     pub(crate) fn wait_count(&self) -> usize {
-        self.0.iter().filter_map(RangeLock::wanted).count()
+        self.0.iter().filter_map(RangeLock::awaited_lock).count()
     }
 
     /// Removes all of an ended mount's locks.
@@ -157,7 +157,7 @@ impl Ranges {
 
     /// Returns the list with these owners' locks transferred from an ended mount to its next session. Returns `None` if
     /// none of them is listed, for example because another mount has removed them (Y14).
-    pub(crate) fn taken_back(&self, owners: &[Owner], mount: MountId) -> Option<Ranges> {
+    pub(crate) fn with_locks_adopted(&self, owners: &[Owner], mount: MountId) -> Option<Ranges> {
         let is_listed = owners.iter().any(|owner| self.lists(*owner));
         let mut ranges = self.clone();
         for lock in ranges.0.iter_mut().filter(|lock| owners.contains(&lock.owner)) {
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn waits_keep_their_order_and_are_no_locks() {
+    fn waits_keep_their_order_and_do_not_count_as_locks() {
         for (kind, end) in [(Kind::Range, u64::MAX >> 1), (Kind::File, u64::MAX)] {
             let lock =
                 |number| RangeLock { owner: Owner { kind, ..owner(number) }, pid: 1, is_write: true, start: 0, end };

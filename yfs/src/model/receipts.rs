@@ -30,13 +30,13 @@ type Call = ClientMessage<StoreServiceRequest>;
 type Answer = Response<StoreServiceResponse>;
 
 /// A member's transport, which sends receipts.
-pub(crate) fn sending(connection: Connection) -> Watched<Call, Answer> {
+pub(crate) fn member_transport(connection: Connection) -> Watched<Call, Answer> {
     let message = || Err(ServerError::new(io::ErrorKind::WouldBlock, String::new()));
     Watched::new(connection, move || Some(Response { request_id: RECEIPT, message: message() }))
 }
 
 /// A client's transport, which calls `on_progress` whenever part of a slow request or response has arrived.
-pub(crate) fn receiving(
+pub(crate) fn client_transport(
     connection: Connection,
     on_progress: impl Fn() + Clone + Send + 'static,
 ) -> impl Stream<Item = io::Result<Answer>> + Sink<Call, Error = io::Error> {

@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::change::{BucketUse, CopyId, Denial, Done, ExtentId, MountId, Place, Token, Used};
+use super::change::{BucketUse, CopyId, Denial, Done, ExtentId, MountId, Place, SpaceUsed, Token};
 use super::inode::{Entry, Ino, Inode, Name};
 use super::patches::Patched;
 use super::ranges::Ranges;
@@ -239,7 +239,7 @@ pub(crate) struct StoreStatus {
     /// Whether it can execute or follow commands.
     pub(crate) is_serving: bool,
     /// Space that the file system uses.
-    pub(crate) used: Used,
+    pub(crate) used: SpaceUsed,
     pub(crate) members: u64,
     /// The id of the lock cluster that the mounts use.
     pub(crate) locks: u128,

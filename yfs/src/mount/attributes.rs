@@ -87,7 +87,7 @@ impl Session {
 
     /// Returns an inode's state for the kernel, and how long the kernel may cache it.
     pub(crate) async fn lend(&self, ino: Ino, reference: Reference) -> Result<Attributes, Errno> {
-        self.pages.dropped(ino).await;
+        self.pages.wait_until_dropped(ino).await;
         let held = self.hold(ino, Mode::Shared).await?;
         let inode = held.inode();
         let filled_bytes = self.filled_bytes(&held).await?;

@@ -13,7 +13,7 @@ const DRAIN_TIME: Duration = Duration::from_secs(2);
 /// Minimum limit in bytes: what a 256 kbit/s link carries in that time.
 const MIN_BYTES: usize = 64 << 10;
 /// Limit before the first measurement, in bytes.
-const FIRST_BYTES: usize = 256 << 10;
+const INITIAL_LIMIT_BYTES: usize = 256 << 10;
 /// The limit is at most this multiple of the measured bytes, because a shaped link lets short bursts through at once.
 const GROWTH: usize = 4;
 
@@ -35,7 +35,7 @@ struct Sample {
 
 impl Backlog {
     pub(super) fn new() -> Self {
-        Backlog { limit_bytes: FIRST_BYTES, sample: None }
+        Backlog { limit_bytes: INITIAL_LIMIT_BYTES, sample: None }
     }
 
     /// Called when the mount starts or continues writing a log of this size.

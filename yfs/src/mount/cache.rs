@@ -19,7 +19,7 @@ use crate::model::ranges::Ranges;
 use crate::model::service::FoundInode;
 
 /// Maximum number of inodes to prefetch.
-const AHEAD_MAX: usize = 128;
+const PREFETCH_MAX: usize = 128;
 /// How many entries an application may skip and still count as reading a directory's inodes in order.
 const GAP_MAX: usize = 8;
 
@@ -47,12 +47,12 @@ pub(crate) struct Entries {
     by_name: BTreeMap<Name, Option<Entry>>,
     /// The names in listing order.
     by_place: BTreeMap<u64, Name>,
-    missed: Missed,
+    missed: LastMiss,
 }
 
 /// The last entry whose inode was needed but not cached.
 #[derive(Debug, Default)]
-struct Missed {
+struct LastMiss {
     name: Name,
     place: u64,
     /// Number of sequential misses, up to and including this one.
@@ -71,7 +71,7 @@ pub(crate) struct Blocks {
     /// The file offset beyond which the store has no data that is not cached.
     unknown_below: u64,
     /// Cached blocks. A short block is implicitly padded with zeros.
-    known: BTreeMap<u32, Known>,
+    known: BTreeMap<u32, CachedBlock>,
     /// Ranges of blocks that are zeros unless they are in `known`, as a map from the first block to the end
     /// (exclusive). The ranges do not touch each other.
     zeros: BTreeMap<u32, u32>,
@@ -88,7 +88,7 @@ pub(crate) struct Blocks {
 
 /// A cached block.
 #[derive(Clone, Debug, Default)]
-struct Known {
+struct CachedBlock {
     bytes: Bytes,
     /// Whether the store may have it in an extent. If so, it can only be replaced as a whole, unless patches are
     /// enabled.
@@ -180,7 +180,7 @@ impl Entries {
     /// Records that this entry's inode is needed but not cached. If an application is reading the directory in name or
     /// listing order, returns the inodes that it will probably need next. Returns nothing for the first two sequential
     /// misses.
-    pub(crate) fn ahead(&mut self, name: &Name) -> Vec<Ino> {
+    pub(crate) fn inodes_to_prefetch(&mut self, name: &Name) -> Vec<Ino> {
         let Some(Some(Entry { place, .. })) = self.by_name.get(name).copied() else { return Vec::new() };
         // A removal misses on the same inode twice: once for the lookup, and once for the exclusive lock.
         if self.missed.name != name {
@@ -191,7 +191,7 @@ impl Entries {
         }
 
         // The count starts at 32, and doubles with each further sequential miss.
-        let count = (4 << self.missed.in_order.min(6)).min(AHEAD_MAX);
+        let count = (4 << self.missed.in_order.min(6)).min(PREFETCH_MAX);
         if self.missed.follows_places {
             self.after(place).take(count).map(|(_, entry)| entry.ino).collect()
         } else {
@@ -202,7 +202,7 @@ impl Entries {
     /// Records a cache miss, and whether it follows the previous one in name or listing order.
     fn note_miss(&mut self, name: &Name, place: u64) {
         // Prefetched inodes cause no misses, so the next sequential miss can be that far away.
-        let distance_max = AHEAD_MAX + GAP_MAX;
+        let distance_max = PREFETCH_MAX + GAP_MAX;
         let last = &self.missed;
         let skipped_by_name = self.after_name(&last.name).take(distance_max).position(|(next, _)| next == name);
         let skipped_by_place = self.after(last.place).take(distance_max).position(|(next, _)| next == name);
@@ -215,7 +215,7 @@ impl Entries {
             (Some(_), None) => true,
             (None, _) => false,
         };
-        self.missed = Missed { name: name.clone(), place, in_order, follows_places };
+        self.missed = LastMiss { name: name.clone(), place, in_order, follows_places };
     }
 
     fn after_name(&self, name: &Name) -> impl Iterator<Item = (&Name, Entry)> {
@@ -265,13 +265,13 @@ impl Blocks {
     pub(crate) fn add(&mut self, first: u32, count: u32, blocks: Vec<(u32, Bytes, bool)>) {
         for (block, bytes, is_in_extent) in blocks {
             if self.get(block).is_none() {
-                self.known.insert(block, Known { bytes, is_in_extent, writes: 0 });
+                self.known.insert(block, CachedBlock { bytes, is_in_extent, writes: 0 });
             }
         }
         let end = first.saturating_add(count);
         for (block, patches) in self.patches.extract_if(first..end, |_, _| true) {
             let known = self.known.entry(block).or_default();
-            known.bytes = patches.over(&known.bytes);
+            known.bytes = patches.apply_to(&known.bytes);
             known.writes = patches.count();
         }
         self.add_zeros(first, end);
@@ -299,7 +299,7 @@ impl Blocks {
         // block, so the patches are obsolete.
         self.patches.remove(&block);
         let cached = self.known.remove(&block);
-        let before = if is_whole { Known::default() } else { cached.unwrap_or_default() };
+        let before = if is_whole { CachedBlock::default() } else { cached.unwrap_or_default() };
         let mut whole = Vec::from(before.bytes);
         overwrite(&mut whole, offset, data);
         let bytes = Bytes::from(whole);
@@ -308,7 +308,8 @@ impl Blocks {
         // patch, or leaves the extent and is replaced as a whole. The store can overwrite part of any other block.
         let is_patch = before.is_in_extent && has_patches && before.writes < PATCHES_MAX;
         let leaves_extent = before.is_in_extent && !is_patch;
-        self.known.insert(block, Known { bytes: bytes.clone(), is_in_extent: is_patch, writes: before.writes + 1 });
+        self.known
+            .insert(block, CachedBlock { bytes: bytes.clone(), is_in_extent: is_patch, writes: before.writes + 1 });
         if is_whole || leaves_extent { Written::Whole(bytes) } else { Written::Part }
     }
 
@@ -317,17 +318,17 @@ impl Blocks {
         for (block, start) in (first..).zip((0..data.len()).step_by(BLOCK_BYTES)) {
             self.patches.remove(&block);
             let bytes = data.slice(start..start + BLOCK_BYTES);
-            self.known.insert(block, Known { bytes, is_in_extent: true, writes: 0 });
+            self.known.insert(block, CachedBlock { bytes, is_in_extent: true, writes: 0 });
         }
     }
 
     /// Returns the cached data just before `offset` that the store has in its database, and that a new extent can
     /// absorb: the start of the block containing `offset`, and up to `count` full blocks before it.
-    pub(super) fn before(&self, offset: u64, count: u32) -> Vec<u8> {
+    pub(super) fn data_before(&self, offset: u64, count: u32) -> Vec<u8> {
         let block = block_of(offset);
         let length = offset as usize % BLOCK_BYTES;
         let Some(head) = self.get(block).or((length == 0).then(Bytes::new)) else { return Vec::new() };
-        let is_movable = |known: &&Known| !known.is_in_extent && known.bytes.len() == BLOCK_BYTES;
+        let is_movable = |known: &&CachedBlock| !known.is_in_extent && known.bytes.len() == BLOCK_BYTES;
         let earlier = (block.saturating_sub(count)..block).rev().map_while(|at| self.known.get(&at).filter(is_movable));
         let mut blocks: Vec<&[u8]> = earlier.map(|known| &known.bytes[..]).collect();
         blocks.reverse();
@@ -340,7 +341,7 @@ impl Blocks {
 
     /// Returns the full blocks in a range that the store has in memory, merged into runs of consecutive blocks. Each
     /// run comes with the number of its first block.
-    pub(crate) fn to_move(&self, first: u32, count: u32) -> Vec<(u32, Bytes)> {
+    pub(crate) fn blocks_to_move(&self, first: u32, count: u32) -> Vec<(u32, Bytes)> {
         let mut runs: Vec<(u32, Vec<u8>)> = Vec::new();
         for (block, known) in self.known.range(first..first + count) {
             if known.is_in_extent || known.bytes.len() < BLOCK_BYTES {
@@ -376,7 +377,7 @@ impl Blocks {
             {
                 to_replace.push((block, bytes.clone()));
             }
-            self.known.insert(block, Known { bytes: left.unwrap_or_default(), ..Known::default() });
+            self.known.insert(block, CachedBlock { bytes: left.unwrap_or_default(), ..CachedBlock::default() });
         }
         to_replace
     }
@@ -439,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn inodes_are_loaded_ahead_in_the_order_of_names_or_of_the_listing() {
+    fn inodes_are_prefetched_in_name_order_or_listing_order() {
         let name = |number: u64| Name::from(format!("{number}"));
         let all = (0..2000).map(|number| (name(number), Entry { ino: Ino(number), kind: 0, place: number + 1 }));
         let mut sorted: Vec<(Name, Entry)> = all.collect();
@@ -454,7 +455,7 @@ mod tests {
             let mut missed = 0;
             for number in (0..2000).map(order) {
                 if !loaded.contains(&number) {
-                    loaded.extend((0..misses).flat_map(|_| entries.ahead(&name(number))).map(|ino| ino.0));
+                    loaded.extend((0..misses).flat_map(|_| entries.inodes_to_prefetch(&name(number))).map(|ino| ino.0));
                     missed += 1;
                 }
                 entries.set(name(number), None);
@@ -463,7 +464,7 @@ mod tests {
         }
         let mut entries = Entries::default();
         entries.add(sorted.clone(), true);
-        let loaded = (0..2000).map(|step| entries.ahead(&name(step * 919 % 2000)).len()).sum::<usize>();
+        let loaded = (0..2000).map(|step| entries.inodes_to_prefetch(&name(step * 919 % 2000)).len()).sum::<usize>();
         assert_eq!(loaded, 0, "a program that opens files at random needs no others");
     }
 }

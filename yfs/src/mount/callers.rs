@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Linux's `PF_EXITING`: the process is closing its files before it exits.
 const EXITING: u64 = 4;
 /// The signals that do not terminate a process by default.
-const HARMLESS: [i32; 8] = [
+const NON_FATAL_SIGNALS: [i32; 8] = [
     libc::SIGCHLD,
     libc::SIGCONT,
     libc::SIGSTOP,
@@ -44,7 +44,7 @@ impl Mount {
         loop {
             sleep(POLL_INTERVAL).await;
             // These reads block while the process is in `execve`.
-            let found = spawn_blocking(move || look_at(thread)).await.ok().flatten();
+            let found = spawn_blocking(move || inspect_thread(thread)).await.ok().flatten();
             match found.as_ref().map(|(name, is_ending)| (name.as_str(), is_ending)) {
                 Some((_, true)) => return Errno::INTR,
                 Some(("umount" | "umount.yfs" | "umount.fuse.yfs", _)) if began.elapsed() >= OPERATION_TIMEOUT => {
@@ -63,11 +63,11 @@ pub(super) fn is_thread_of(thread: u32, process: u32) -> bool {
 }
 
 /// Returns a thread's command name, and whether it is exiting or has a fatal signal pending.
-fn look_at(thread: u32) -> Option<(String, bool)> {
+fn inspect_thread(thread: u32) -> Option<(String, bool)> {
     let stat = Stat::read(thread)?;
     let status = Status::read(thread).ok()?;
     let handled = status.mask("SigBlk")? | status.mask("SigIgn")? | status.mask("SigCgt")?;
-    let harmless = HARMLESS.iter().fold(handled, |all, it| all | 1 << (it - 1));
+    let harmless = NON_FATAL_SIGNALS.iter().fold(handled, |all, it| all | 1 << (it - 1));
     let pending = status.mask("SigPnd")? | status.mask("ShdPnd")?;
     Some((stat.name, stat.flags & EXITING != 0 || pending & !harmless != 0))
 }

@@ -30,14 +30,14 @@ use super::file_locks::Range;
 use super::handles::HandleId;
 use super::held::Held;
 use super::loading::ReadAhead;
-use super::names::New;
+use super::names::NewFile;
 use super::session::{Session, can_write};
 use crate::model::inode::{Ino, Inode, Name};
 use crate::model::ranges::RangeLock;
 
 /// How long to wait for another mount's claim to end. The kernel only releases a handle after `close` has returned, so
 /// a claim can briefly outlive its process.
-const CLOSING_MAX: Duration = Duration::from_secs(1);
+const CLAIM_RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Delay between attempts during that wait.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -78,7 +78,7 @@ impl Session {
         &self,
         dir: Ino,
         name: &Name,
-        new: New,
+        new: NewFile,
         flags: i32,
     ) -> Result<(Ino, Inode, HandleId), Errno> {
         let needs_claim = can_write(flags) && self.is_coordination_file(dir, name).await?;
@@ -158,7 +158,7 @@ impl Session {
 
     /// Fails with `BUSY` if another mount has claimed an exclusively held file.
     pub(super) async fn check_unclaimed(&self, held: &Held) -> Result<(), Errno> {
-        match self.obstacle(held, |ranges| ranges.claim_of_other(self.mount)).await? {
+        match self.obstacle(held, |ranges| ranges.other_mounts_claim(self.mount)).await? {
             Some(_) => Err(self.reject(held.ino())),
             None => Ok(()),
         }
@@ -192,14 +192,14 @@ impl Session {
     async fn hold_for_claim(&self, ino: Ino) -> Result<Held, Errno> {
         let mut busy_since = None;
         loop {
-            self.log.room_for_note().await?;
+            self.log.wait_for_record_room().await?;
             let held = self.hold(ino, Mode::Exclusive).await?;
             if self.can_claim(&held).await? {
                 return Ok(held);
             }
 
             drop(held);
-            if busy_since.get_or_insert_with(Instant::now).elapsed() >= CLOSING_MAX {
+            if busy_since.get_or_insert_with(Instant::now).elapsed() >= CLAIM_RELEASE_TIMEOUT {
                 return Err(self.reject(ino));
             }
             tokio::time::sleep(RETRY_PAUSE).await;

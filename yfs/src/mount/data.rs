@@ -50,7 +50,7 @@ impl Session {
         let held = self.hold_data(ino, Mode::Shared).await?;
         let data = self.read_held(&held, offset, size, ReadAhead::On).await?;
         drop(held);
-        self.clean_blocks();
+        self.evict_blocks();
         Ok(data)
     }
 
@@ -134,7 +134,7 @@ impl Session {
         self.count_blocks(pieces.len());
         // Cache cleanup cannot drop a file's blocks while it is held for a write.
         drop(held);
-        self.clean_blocks();
+        self.evict_blocks();
         Ok(())
     }
 
@@ -160,7 +160,7 @@ impl Session {
         loop {
             if writer == Writer::Mapping {
                 self.losses.check_write_back()?;
-                self.log.room_for_note().await?;
+                self.log.wait_for_record_room().await?;
             } else {
                 self.log.room().await?;
             }
@@ -182,7 +182,7 @@ impl Session {
 
             // A slow bucket must not block other users of the file. The size can change in the meantime, so start over.
             drop(held);
-            self.log.extent_room().await?;
+            self.log.wait_for_extent_room().await?;
         }
     }
 
@@ -203,7 +203,7 @@ impl Session {
         if held.check().is_err() {
             return;
         }
-        let mut runs = held.cache().blocks.to_move(first, EXTENT_MAX_BLOCKS);
+        let mut runs = held.cache().blocks.blocks_to_move(first, EXTENT_MAX_BLOCKS);
         // Shorter runs are left for the next large write, or for tidying.
         runs.retain(|(_, data)| data.len() as u64 >= start_of(EXTENT_MIN_BLOCKS) || !self.copies.has_database());
         self.write_extents(held, runs);
@@ -303,7 +303,7 @@ fn with_earlier_data(held: &Held, offset: u64, data: &Bytes) -> (u64, Bytes) {
     if (data.len() as u64) < start_of(EXTENT_MIN_BLOCKS) {
         return (offset, data.clone());
     }
-    let earlier = held.cache().blocks.before(offset, EXTENT_MAX_BLOCKS.saturating_sub(blocks));
+    let earlier = held.cache().blocks.data_before(offset, EXTENT_MAX_BLOCKS.saturating_sub(blocks));
     if earlier.is_empty() {
         (offset, data.clone())
     } else {

@@ -11,7 +11,7 @@ use rustix::io::Errno;
 use super::handles::HandleId;
 use super::held::INTERRUPTED;
 use super::keeper::Mount;
-use super::names::New;
+use super::names::NewFile;
 use super::open_files::Reference;
 use super::session::{Session, can_write};
 use crate::model::inode::{Ino, Inode, Name};
@@ -30,10 +30,10 @@ impl Mount {
     }
 
     /// Creates a file, and opens it once the store has it.
-    pub(super) async fn create_stored(
+    pub(super) async fn create_durably(
         &self,
         thread: u32,
-        (dir, name, new): (Ino, Name, New),
+        (dir, name, new): (Ino, Name, NewFile),
         flags: i32,
     ) -> Result<(Ino, Inode, HandleId), Errno> {
         let name = &name;

@@ -116,7 +116,7 @@ impl<'a> Edit<'a> {
         let ino = held.ino();
         let written = held.cache().blocks.write(block, offset, data, self.session.copies.has_patches());
         match written {
-            Written::Whole(bytes) if bytes.len() == BLOCK_BYTES && self.session.saves_memory() => {
+            Written::Whole(bytes) if bytes.len() == BLOCK_BYTES && self.session.is_low_on_memory() => {
                 self.write_extent(held, block, bytes);
             }
             Written::Whole(bytes) => self.changes.push(Change::Block { ino, block, bytes }),

@@ -206,13 +206,13 @@ impl Session {
         }
 
         // `claim_if_tdb` can add a block to the cache, and cache cleanup works best while no inode is held.
-        self.clean_blocks();
+        self.evict_blocks();
 
         loop {
             let attempt = Instant::now();
-            // A lock or a wait appends a record to the mount's log. `room_for_note` waits for room there, and succeeds
+            // A lock or a wait appends a record to the mount's log. `wait_for_record_room` waits for room there, and succeeds
             // even if lost changes have made the mount read-only.
-            self.log.room_for_note().await?;
+            self.log.wait_for_record_room().await?;
             // A handle or owner that lost a lock in an earlier session cannot take any more.
             self.handles.check_locks(range.handle, Some(range.owner))?;
             let held = self.hold(ino, Mode::Exclusive).await?;
@@ -290,7 +290,7 @@ impl Session {
         let path = self.losses.paths.lock().of(ino);
         let is_lost = |local: &LocalOwner| Some(local.owner.mount) != adopter;
         // No new job can find an unlinked file, so its lock does not keep any out.
-        let has_name = !self.open_files.is_unnamed(ino);
+        let has_name = !self.open_files.is_unlinked(ino);
         // A `close` must find each lock either here or in the handles.
         let mut owners = self.lock_owners.lock();
         for local in owners.on_file(ino) {
@@ -333,7 +333,7 @@ impl Session {
         let is_fcntl = local.owner.kind == Kind::Range;
         self.handles.on_lock_ended(handle, is_fcntl.then_some(kernel_number), pid, local.is_writer);
         if is_fcntl && local.has_write_lock {
-            self.handles.bar(BarredProcess { ino, handle, owner: kernel_number, pid });
+            self.handles.bar_process(BarredProcess { ino, handle, owner: kernel_number, pid });
             tracing::error!(
                 "process {pid} lost a write lock, so it cannot access any file on this mount until it closes {path}"
             );
@@ -345,7 +345,7 @@ impl Session {
     pub(super) fn adopt_locks(&self, held: &Held) -> Result<bool, Errno> {
         let mut owners = self.lock_owners.lock();
         let found = held.cache().ranges.clone();
-        let Some(ranges) = found.taken_back(&owners.of(held.ino()).0, self.mount) else { return Ok(false) };
+        let Some(ranges) = found.with_locks_adopted(&owners.of(held.ino()).0, self.mount) else { return Ok(false) };
         self.set_ranges(held, ranges)?;
         let mut has_all = true;
         for local in owners.on_file(held.ino()) {

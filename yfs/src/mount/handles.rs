@@ -173,7 +173,7 @@ impl Handles {
     }
 
     /// Makes all of a process's requests fail until it closes the locked file.
-    pub(super) fn bar(&self, process: BarredProcess) {
+    pub(super) fn bar_process(&self, process: BarredProcess) {
         let mut table = self.0.lock();
         if table.open.contains_key(&process.handle) {
             table.barred.push(process);

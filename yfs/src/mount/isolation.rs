@@ -24,14 +24,14 @@ use crate::client::slow_traffic::SlowTraffic;
 use crate::model::change::Command;
 
 /// Interval between checks.
-const INTERVAL: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a mount can go without progress at the store before it counts as stuck.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 /// How long a stuck mount may keep other mounts waiting.
 const BLOCKING_MAX: Duration = Duration::from_secs(10);
 /// How long the lock can stay in use after its holder has lost the store or died. This is both the probe timeout and
 /// the second client's lease, and must be well below [`BLOCKING_MAX`].
-const EVIDENCE_FOR: Duration = Duration::from_secs(6);
+const STALE_SIGNAL_MAX: Duration = Duration::from_secs(6);
 
 /// Resolves when this mount has blocked other mounts for too long.
 pub(super) async fn blocks_others(session: &Session, settings: &MountSettings) {
@@ -39,7 +39,7 @@ pub(super) async fn blocks_others(session: &Session, settings: &MountSettings) {
     let mut client = None;
     let mut blocks_since = None;
     loop {
-        sleep(INTERVAL).await;
+        sleep(CHECK_INTERVAL).await;
         if stuck_for() < STUCK_AFTER {
             client = None;
             blocks_since = None;
@@ -62,11 +62,11 @@ pub(super) async fn blocks_others(session: &Session, settings: &MountSettings) {
 
 /// Signals to other mounts that this one is waiting for them even though it can reach the store. Also detects when an
 /// unresponsive store is back, and whether another mount is making progress on a slow link.
-pub(super) async fn show_waits(session: &Session, settings: &MountSettings, other_links: &SlowTraffic) -> ! {
+pub(super) async fn signal_waits(session: &Session, settings: &MountSettings, other_links: &SlowTraffic) -> ! {
     let mut client = None;
     let mut guard = None::<LockGuard>;
     loop {
-        sleep(INTERVAL).await;
+        sleep(CHECK_INTERVAL).await;
         let is_blocked = is_blocked_only_by_mounts(session).await;
         if !is_blocked {
             guard = None;
@@ -77,7 +77,7 @@ pub(super) async fn show_waits(session: &Session, settings: &MountSettings, othe
         // Holding this lock is the signal that `blocks_others` checks on a stuck mount.
         if !guard.as_ref().is_some_and(LockGuard::is_valid) {
             guard = match connected(&mut client, settings).await {
-                Some(client) => client.acquire_timeout(lock_name(session), Mode::Shared, EVIDENCE_FOR).await.ok(),
+                Some(client) => client.acquire_timeout(lock_name(session), Mode::Shared, STALE_SIGNAL_MAX).await.ok(),
                 None => None,
             };
             // The client may have lost its session, so the next attempt uses a new one.
@@ -87,7 +87,7 @@ pub(super) async fn show_waits(session: &Session, settings: &MountSettings, othe
             continue;
         }
 
-        // The second lock is in use while a mount is making progress on a slow link; see `show_slow_link`.
+        // The second lock is in use while a mount is making progress on a slow link; see `signal_slow_link`.
         if let Some(client) = &client {
             let is_in_use = matches!(client.try_acquire(slow_lock_name(session), Mode::Exclusive).await, Ok(None));
             if is_in_use {
@@ -108,24 +108,24 @@ async fn is_blocked_only_by_mounts(session: &Session) -> bool {
     }
 
     let probe = Command::Claim { mount: session.mount, locks: Vec::new() };
-    let reaches_store = matches!(timeout(EVIDENCE_FOR, session.store.execute(&probe)).await, Ok(Ok(_)));
+    let reaches_store = matches!(timeout(STALE_SIGNAL_MAX, session.store.execute(&probe)).await, Ok(Ok(_)));
     if !reaches_store || !session.has_long_waits() {
         return false;
     }
 
     // A mount running an older version is also stuck if the bucket is down, in which case it must keep its changes.
-    matches!(timeout(EVIDENCE_FOR, session.copies.check_bucket()).await, Ok(Ok(())))
+    matches!(timeout(STALE_SIGNAL_MAX, session.copies.check_bucket()).await, Ok(Ok(())))
 }
 
 /// Signals to other mounts that this one is making progress on a slow link.
-pub(super) async fn show_slow_link(session: &Session) -> ! {
+pub(super) async fn signal_slow_link(session: &Session) -> ! {
     let mut guard = None::<LockGuard>;
     loop {
-        sleep(INTERVAL).await;
+        sleep(CHECK_INTERVAL).await;
         let is_slow = session.store.link.is_recent();
         guard = guard.filter(|guard| is_slow && guard.is_valid());
         if is_slow && guard.is_none() {
-            guard = session.locks.acquire_timeout(slow_lock_name(session), Mode::Shared, EVIDENCE_FOR).await.ok();
+            guard = session.locks.acquire_timeout(slow_lock_name(session), Mode::Shared, STALE_SIGNAL_MAX).await.ok();
         }
     }
 }
@@ -140,7 +140,7 @@ fn lock_name(session: &Session) -> String {
 
 async fn connected<'a>(client: &'a mut Option<LockClient>, settings: &MountSettings) -> Option<&'a LockClient> {
     if client.is_none() {
-        *client = settings.lock_client().lease(EVIDENCE_FOR).connect().await.ok();
+        *client = settings.lock_client().lease(STALE_SIGNAL_MAX).connect().await.ok();
     }
     client.as_ref()
 }

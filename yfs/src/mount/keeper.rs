@@ -151,7 +151,7 @@ impl Mount {
     /// Opens the first session.
     pub(crate) async fn start(settings: MountSettings) -> Result<Arc<Self>, OpenError> {
         let store = StoreClient::new(settings.store.clone(), settings.store_tls.clone()).ok_or(OpenError::NoStore)?;
-        let copies = Arc::new(Copies::new(&settings.store, settings.store_tls.clone()).beside(&store));
+        let copies = Arc::new(Copies::new(&settings.store, settings.store_tls.clone()).sharing_link_with(&store));
         let found = copies.refresh().await.map_err(OpenError::NoMember)?;
         let members = found.iter().map(|(status, _)| status.members).max().unwrap_or_default();
         if members > copies.members().len() as u64 {
@@ -184,8 +184,8 @@ impl Mount {
             cluster: OnceLock::new(),
         });
         let opened = mount.open().await?;
-        mount.keeper.get_or_init(|| tokio::spawn(Arc::clone(&mount).keep(opened)).abort_handle());
-        drop(tokio::spawn(Arc::clone(&mount).warn_without_replays()));
+        mount.keeper.get_or_init(|| tokio::spawn(Arc::clone(&mount).run_sessions(opened)).abort_handle());
+        drop(tokio::spawn(Arc::clone(&mount).warn_if_replays_unsupported()));
         Ok(mount)
     }
 
@@ -196,9 +196,9 @@ impl Mount {
         self.wait_for_store().await;
         let closed = self.close_session().await;
         if closed.is_err() {
-            self.give_up_changes("the mount was stopped");
+            self.report_changes_lost("the mount was stopped");
         }
-        closed.and(if self.losses.has_loss_in_stop() {
+        closed.and(if self.losses.has_loss_since_stopping() {
             Err("see the mount's log for the affected files".into())
         } else {
             Ok(())
@@ -260,21 +260,21 @@ impl Mount {
     }
 
     /// Runs a session's background tasks until it ends, and then repeats with a new session. Never returns.
-    async fn keep(self: Arc<Self>, mut opened: Opened) {
+    async fn run_sessions(self: Arc<Self>, mut opened: Opened) {
         loop {
             let Opened { session, recovery_lock, lost } = opened;
             let reason = tokio::select! {
                 never = self.refresh(&session, recovery_lock) => match never {},
                 never = self.serve(&session).boxed() => match never {},
-                never = self.expire_uses() => match never {},
-                never = isolation::show_waits(&session, &self.settings, &self.other_links).boxed() => match never {},
-                never = isolation::show_slow_link(&session).boxed() => match never {},
+                never = self.expire_unused_inodes() => match never {},
+                never = isolation::signal_waits(&session, &self.settings, &self.other_links).boxed() => match never {},
+                never = isolation::signal_slow_link(&session).boxed() => match never {},
                 () = isolation::blocks_others(&session, &self.settings).boxed() => {
                     "the store was unreachable while other mounts were waiting for this mount's files".to_owned()
                 }
                 () = lost.notified() => "the lease expired, or an operator ended the session".to_owned(),
-                () = session.log.write(&self.store, &self.copies) => session.log.failed().await,
-                reason = session.log.failed() => reason,
+                () = session.log.write(&self.store, &self.copies) => session.log.wait_for_failure().await,
+                reason = session.log.wait_for_failure() => reason,
             };
 
             self.current.send_replace(None);
@@ -300,8 +300,8 @@ impl Mount {
                 Err(error) => {
                     tracing::warn!("the file system is not available, retrying: {error}");
                     if matches!(error, OpenError::OtherStore) {
-                        self.give_up_changes("the store was restored or recreated");
-                        self.give_up_locks(ended);
+                        self.report_changes_lost("the store was restored or recreated");
+                        self.mark_locks_lost(ended);
                         self.has_other_store.store(true, Ordering::Relaxed);
                         // This wakes `wait_for_store`.
                         self.current.send_replace(None);
@@ -322,7 +322,7 @@ impl Mount {
         if session.log.flush_all().await.is_err() {
             std::future::pending::<()>().await;
         }
-        self.take_back_files(session).await;
+        self.reclaim_files(session).await;
         self.pages.begin_drop_all();
         let serves = self.current.send_if_modified(|current| {
             *current = (!self.is_closed.load(Ordering::Relaxed)).then(|| Arc::clone(session));
@@ -335,7 +335,7 @@ impl Mount {
         if !is_first {
             tracing::info!("the file system is available again");
         }
-        session.keep_tidy().await
+        session.tidy_in_background().await
     }
 
     /// Periodically updates the free and used space, and keeps [`Opened::recovery_lock`] held.
@@ -357,7 +357,7 @@ impl Mount {
         }
     }
 
-    async fn expire_uses(&self) -> ! {
+    async fn expire_unused_inodes(&self) -> ! {
         loop {
             sleep(EXPIRE_INTERVAL).await;
             self.open_files.expire();

@@ -26,12 +26,12 @@ use super::data::{Allocate, Start, Writer};
 use super::file_locks::Range;
 use super::handles::HandleId;
 use super::losses;
-use super::names::{New, Remove};
+use super::names::{NewFile, Remove};
 use super::open_files::Reference;
 use super::privileges::Caller;
-use super::rename::Existing;
-use super::replies::{AttributeData, DOTS, Listed, OpenDirectory, OpenFile, Reply, Space};
-use super::serving::{Changes, FileSystem, caller, ino, text};
+use super::rename::OnExisting;
+use super::replies::{AttributeData, DOT_ENTRIES, Listed, OpenDirectory, OpenFile, Reply, Space};
+use super::serving::{Changes, FileSystem, caller, ino, to_name};
 use super::session::{Session, can_write};
 use crate::model::inode::Extra;
 use crate::model::ranges::Kind;
@@ -73,9 +73,12 @@ impl Filesystem for FileSystem {
     }
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        self.resolve(request, reply, (request.pid(), ino(parent), text(name)), async |session, (thread, dir, name)| {
-            session.look_up(thread, dir, &name).await
-        });
+        self.resolve(
+            request,
+            reply,
+            (request.pid(), ino(parent), to_name(name)),
+            async |session, (thread, dir, name)| session.look_up(thread, dir, &name).await,
+        );
     }
 
     fn forget(&self, _: &Request, number: INodeNo, references: u64) {
@@ -154,7 +157,7 @@ impl Filesystem for FileSystem {
             // The kernel has separate requests for creating these.
             fuser::FileType::Directory | fuser::FileType::Symlink => return reply.error(fuser::Errno::EINVAL),
         };
-        self.make(request, parent, name, New { device, ..new(request, kind, mode) }, reply);
+        self.make(request, parent, name, NewFile { device, ..new(request, kind, mode) }, reply);
     }
 
     fn mkdir(
@@ -182,7 +185,7 @@ impl Filesystem for FileSystem {
         reply: ReplyEntry,
     ) {
         let link = new(request, FileType::Symlink, fuser::Mode::from_bits_retain(0o777));
-        self.make(request, parent, name, New { target: Some(text(target.as_os_str())), ..link }, reply);
+        self.make(request, parent, name, NewFile { target: Some(to_name(target.as_os_str())), ..link }, reply);
     }
 
     fn create(
@@ -199,10 +202,10 @@ impl Filesystem for FileSystem {
         reply: ReplyCreate,
     ) {
         let new = new(request, FileType::RegularFile, mode);
-        let arguments = (ino(parent), text(name), new);
+        let arguments = (ino(parent), to_name(name), new);
         if self.is_synchronous(Changes::Names) {
             let thread = request.pid();
-            return self.answer(thread, reply, async move |mount| mount.create_stored(thread, arguments, flags).await);
+            return self.answer(thread, reply, async move |mount| mount.create_durably(thread, arguments, flags).await);
         }
         self.serve(request, reply, arguments, move |session, (dir, name, new)| async move {
             session.open_new(dir, &name, new, flags).await
@@ -210,13 +213,13 @@ impl Filesystem for FileSystem {
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.change(request, Changes::Names, reply, (ino(parent), text(name)), async |session, (dir, name)| {
+        self.change(request, Changes::Names, reply, (ino(parent), to_name(name)), async |session, (dir, name)| {
             session.remove(dir, &name, Remove::File).await
         });
     }
 
     fn rmdir(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        self.change(request, Changes::Names, reply, (ino(parent), text(name)), async |session, (dir, name)| {
+        self.change(request, Changes::Names, reply, (ino(parent), to_name(name)), async |session, (dir, name)| {
             session.remove(dir, &name, Remove::Directory).await
         });
     }
@@ -233,19 +236,19 @@ impl Filesystem for FileSystem {
         reply: ReplyEmpty,
     ) {
         let existing = match flags {
-            flags if flags.is_empty() => Existing::Replace,
-            RenameFlags::RENAME_NOREPLACE => Existing::Keep,
-            RenameFlags::RENAME_EXCHANGE => Existing::Exchange,
+            flags if flags.is_empty() => OnExisting::Replace,
+            RenameFlags::RENAME_NOREPLACE => OnExisting::Keep,
+            RenameFlags::RENAME_EXCHANGE => OnExisting::Exchange,
             _ => return reply.error(fuser::Errno::EINVAL),
         };
-        let names = (ino(parent), text(name), ino(new_parent), text(new_name));
+        let names = (ino(parent), to_name(name), ino(new_parent), to_name(new_name));
         self.change(request, Changes::Names, reply, names, move |session, (dir, name, new_dir, new_name)| async move {
             session.rename((dir, &name), (new_dir, &new_name), existing).await
         });
     }
 
     fn link(&self, request: &Request, number: INodeNo, new_parent: INodeNo, new_name: &OsStr, reply: ReplyEntry) {
-        let names = (ino(number), ino(new_parent), text(new_name));
+        let names = (ino(number), ino(new_parent), to_name(new_name));
         self.change(request, Changes::Names, reply, names, async |session, (ino, dir, name)| {
             Ok((ino, session.link(ino, dir, &name).await?))
         });
@@ -321,7 +324,7 @@ impl Filesystem for FileSystem {
         let owner = owner.map(|owner| owner.0);
         let writer = writer_of(request, how);
         let is_write_back = writer == Writer::Mapping;
-        let start = start_of_write(writer, flags, offset);
+        let start = write_start(writer, flags, offset);
 
         // A write-back has no calling thread, and the kernel cannot drop the file's pages until we reply. Register it,
         // so that a release of the inode's lock, which it may need, does not wait for that drop.
@@ -355,11 +358,11 @@ impl Filesystem for FileSystem {
 
             // The kernel does not retry a failed write-back, so it may get a grace period (a longer timeout during an
             // outage), and its failure is recorded as lost data. `STALE` is not a loss, because the file is gone.
-            let grace = if is_write_back { mount.grace_of_pages(file) } else { Duration::ZERO };
+            let grace = if is_write_back { mount.write_back_grace(file) } else { Duration::ZERO };
             let written = mount.run_with_grace(grace, write).await;
             if let Err(error) = written {
                 if is_write_back && error != Errno::STALE {
-                    mount.losses.add_pages(file, error);
+                    mount.losses.add_write_back_failure(file, error);
                 }
                 return Err(error);
             }
@@ -395,7 +398,7 @@ impl Filesystem for FileSystem {
 
     fn readdir(&self, request: &Request, dir: INodeNo, handle: FileHandle, offset: u64, reply: ReplyDirectory) {
         self.serve(request, reply, (dir, HandleId(handle.0), offset), async |session, (dir, handle, offset)| {
-            let after = (offset > 0).then(|| offset.saturating_sub(DOTS));
+            let after = (offset > 0).then(|| offset.saturating_sub(DOT_ENTRIES));
             Ok(Listed { dir, offset, listing: session.list(ino(dir), handle, after).await? })
         });
     }
@@ -449,7 +452,7 @@ impl Filesystem for FileSystem {
             _ => Exists::Any,
         };
         let value = Bytes::copy_from_slice(value);
-        let attribute = (ino(number), text(name), value);
+        let attribute = (ino(number), to_name(name), value);
         let caller = caller(request);
         self.change(request, Changes::All, reply, attribute, move |session, (ino, name, value)| async move {
             session.handles.check_process(ino, caller)?;
@@ -461,7 +464,7 @@ impl Filesystem for FileSystem {
         if let Some(page) = losses::page_number(ino(number), name) {
             return reply.send(self.mount.losses.page(page, caller(request).uid).map(|page| AttributeData(page, room)));
         }
-        self.serve(request, reply, (ino(number), text(name)), move |session, (ino, name)| async move {
+        self.serve(request, reply, (ino(number), to_name(name)), move |session, (ino, name)| async move {
             Ok(AttributeData(session.attribute(ino, &name).await?.into(), room))
         });
     }
@@ -478,7 +481,7 @@ impl Filesystem for FileSystem {
         if losses::page_number(ino(number), name) == Some(0) {
             return reply.send(self.mount.losses.acknowledge(caller(request).uid));
         }
-        let attribute = (ino(number), text(name), caller(request));
+        let attribute = (ino(number), to_name(name), caller(request));
         self.change(request, Changes::All, reply, attribute, async |session, (ino, name, caller)| {
             session.handles.check_process(ino, caller)?;
             session.set_attribute(ino, &name, None, Exists::Yes).await
@@ -566,9 +569,9 @@ impl Filesystem for FileSystem {
     }
 }
 
-fn new(request: &Request, kind: FileType, permissions: fuser::Mode) -> New {
+fn new(request: &Request, kind: FileType, permissions: fuser::Mode) -> NewFile {
     let Caller { uid, gid, .. } = caller(request);
-    New { mode: kind.as_raw_mode() | u32::from(permissions.bits()), uid, gid, device: 0, target: None }
+    NewFile { mode: kind.as_raw_mode() | u32::from(permissions.bits()), uid, gid, device: 0, target: None }
 }
 
 /// Where a write comes from. The kernel sets `FUSE_WRITE_KILL_SUIDGID` if the caller lacks `CAP_FSETID`.
@@ -583,7 +586,7 @@ fn writer_of(request: &Request, how: WriteFlags) -> Writer {
 }
 
 /// Where a write begins. An append ignores `offset`, because the kernel computes it from a size that may be stale.
-fn start_of_write(writer: Writer, flags: OpenFlags, offset: u64) -> Start {
+fn write_start(writer: Writer, flags: OpenFlags, offset: u64) -> Start {
     // A mapping's pages have their own offset, even if the file was opened for appending.
     let appends = flags.0 & libc::O_APPEND != 0 && writer != Writer::Mapping;
     if appends { Start::End } else { Start::At(offset) }

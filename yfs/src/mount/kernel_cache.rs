@@ -30,11 +30,11 @@ use crate::model::inode::{Ino, Inode};
 
 /// How long the kernel caches attributes, which it rounds up to its next clock tick. Debug builds use a long time, so
 /// that tests notice attributes that the kernel should have forgotten.
-const KEPT: Duration = if cfg!(debug_assertions) { Duration::from_secs(1) } else { Duration::from_nanos(1) };
+const ATTRIBUTE_TTL: Duration = if cfg!(debug_assertions) { Duration::from_secs(1) } else { Duration::from_nanos(1) };
 /// Delay before asking the kernel again.
-const PAUSE: Duration = Duration::from_micros(20);
+const RETRY_DELAY: Duration = Duration::from_micros(20);
 /// How long to wait for the kernel to process a reply.
-const PROCESSED_MAX: Duration = Duration::from_secs(1);
+const REPLY_PROCESSING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Tells the kernel to forget an inode's attributes. Fails with `NOENT` if it does not have the inode.
 type Notify = Box<dyn Fn(Ino) -> Result<(), Errno> + Send + Sync>;
@@ -107,17 +107,17 @@ impl KernelCache {
             return Duration::ZERO;
         }
         known.inodes.entry(ino).or_default().has_attributes = true;
-        KEPT
+        ATTRIBUTE_TTL
     }
 
     /// Makes the kernel forget the attributes of an inode that no other operation can use (K2).
     pub(crate) fn reclaim(&self, ino: Ino) {
         let began = Instant::now();
         while !self.try_reclaim(ino) {
-            if began.elapsed() > PROCESSED_MAX {
+            if began.elapsed() > REPLY_PROCESSING_TIMEOUT {
                 return self.forget(ino, u64::MAX);
             }
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(RETRY_DELAY);
         }
     }
 
@@ -184,7 +184,7 @@ mod tests {
     const INO: Ino = Ino(7);
 
     #[test]
-    fn attributes_in_an_answer_under_way_are_reclaimed_when_the_kernel_has_processed_it() {
+    fn attributes_in_an_in_flight_reply_are_reclaimed_once_the_kernel_has_processed_it() {
         let cache = KernelCache::default();
         let is_processed = Arc::new(AtomicBool::new(false));
         let asked = Arc::new(AtomicU64::new(0));
@@ -195,7 +195,7 @@ mod tests {
         };
         assert!(cache.notify.set(Box::new(notify)).is_ok());
         cache.refer(INO);
-        assert_eq!(cache.lend(INO), KEPT);
+        assert_eq!(cache.lend(INO), ATTRIBUTE_TTL);
         std::thread::scope(|scope| {
             let reclaim = scope.spawn(|| cache.reclaim(INO));
             while asked.load(Ordering::Relaxed) < 3 {

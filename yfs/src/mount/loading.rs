@@ -20,13 +20,13 @@ use crate::model::limits::{BLOCK_BYTES, BLOCKS_MAX, OPERATION_TIMEOUT};
 use crate::model::service::{Ask, Block, StoreAnswer};
 
 /// Number of blocks loaded together when an application starts reading a file sequentially.
-const AHEAD_FIRST: u32 = 32;
+const READ_AHEAD_INITIAL: u32 = 32;
 /// The read-ahead doubles up to this many blocks (16 MiB), as long as loads are fast.
-const AHEAD_MAX: u32 = 1024;
+const READ_AHEAD_MAX: u32 = 1024;
 /// Timeout for blocks that the application does not need yet. A load counts as fast if it takes a quarter of this.
-const AHEAD_TIMEOUT: Duration = Duration::from_secs(2);
+const READ_AHEAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before asking the members again for part of a file.
-const READ_PAUSE: Duration = Duration::from_millis(100);
+const READ_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// What a load does if an extent is not available.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,7 +75,7 @@ impl Session {
 
             let began = Instant::now();
             let needed = self.load_parts(&grant, needed, end, urgency);
-            let later = timeout(AHEAD_TIMEOUT, self.load_parts(&grant, later, end, urgency));
+            let later = timeout(READ_AHEAD_TIMEOUT, self.load_parts(&grant, later, end, urgency));
             let (loaded, _) = join(needed, later).await;
             match loaded {
                 Ok(()) => {}
@@ -85,9 +85,9 @@ impl Session {
             }
 
             if reads_ahead {
-                let was_fast = began.elapsed() < AHEAD_TIMEOUT / 4;
+                let was_fast = began.elapsed() < READ_AHEAD_TIMEOUT / 4;
                 let next_ahead = if was_fast { ahead * 2 } else { ahead / 2 };
-                held.cache().blocks.ahead = next_ahead.min(AHEAD_MAX);
+                held.cache().blocks.ahead = next_ahead.min(READ_AHEAD_MAX);
             }
         }
         Ok(())
@@ -126,7 +126,7 @@ impl Session {
         let blocks = blocks.into_iter().map(|(number, block)| match block {
             Block::Here(bytes) => (number, bytes, false),
             Block::In(extent, index) => (number, in_extent(extent, index), true),
-            Block::Patched(it) => (number, it.patches.over(&in_extent(it.extent, it.index)), true),
+            Block::Patched(it) => (number, it.patches.apply_to(&in_extent(it.extent, it.index)), true),
         });
 
         // If the cache has dropped its blocks since the request, they may have been newer than this response.
@@ -189,7 +189,7 @@ impl Session {
                 tracing::error!(%extent, "cannot read part of a file; check 'yfs status', then run 'yfs check --data'");
                 return Err(Errno::IO);
             }
-            sleep(READ_PAUSE).await;
+            sleep(READ_RETRY_DELAY).await;
         }
     }
 }
@@ -201,7 +201,7 @@ fn plan_load(held: &Held, first: u32, last: u32, reads_ahead: bool) -> Option<Lo
 
     // A sequential reader is either at the start of the file, or has just read the previous block.
     let is_in_order = start == 0 || cache.blocks.get(start - 1).is_some();
-    let ahead = if reads_ahead && is_in_order { cache.blocks.ahead.max(AHEAD_FIRST) } else { 0 };
+    let ahead = if reads_ahead && is_in_order { cache.blocks.ahead.max(READ_AHEAD_INITIAL) } else { 0 };
     let file_end = block_of(cache.inode.size.saturating_sub(1)) + 1;
     let end = (start + ahead).min(file_end).max(last + 1);
     Some(LoadPlan { start, end, ahead })

@@ -32,28 +32,28 @@ use super::pending::{Diverted, Extent, NewExtents, Pending};
 use super::tidying::Untidy;
 use crate::client::copies::Copies;
 use crate::client::primary::{StoreClient, StoreError};
-use crate::model::change::{Change, CopyId, Denial, Done, MountId, Record, Used};
+use crate::model::change::{Change, CopyId, Denial, Done, MountId, Record, SpaceUsed};
 use crate::model::inode::Ino;
 use crate::model::limits::{COMMAND_MAX_BYTES, COMMANDS_MAX, PENDING_MAX_BYTES, WRITE_BACK};
 
 /// Size at which the log is written without delay: half the maximum request size.
-const FULL_BYTES: usize = COMMAND_MAX_BYTES * COMMANDS_MAX / 2;
+const FLUSH_THRESHOLD_BYTES: usize = COMMAND_MAX_BYTES * COMMANDS_MAX / 2;
 
 /// New changes block once the store has confirmed nothing for this long. Together with [`WRITE_BACK`], this limits how
 /// much work a mount can lose when it is cut off.
 const UNCONFIRMED_MAX: Duration = Duration::from_secs(2);
 
 /// Maximum number of extents being stored concurrently.
-const EXTENTS_AT_ONCE: usize = 8;
+const CONCURRENT_EXTENTS_MAX: usize = 8;
 /// The same for a bucket, whose requests take longer.
-const OBJECTS_AT_ONCE: usize = 32;
+const CONCURRENT_OBJECTS_MAX: usize = 32;
 /// Represents the bucket in an extent's list of copies.
 const IN_BUCKET: CopyId = 0;
 
 /// Delay before storing extents again because a member was replaced or has just started.
-const COPIES_PAUSE: Duration = Duration::from_millis(100);
+const COPIES_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Delay before retrying a failed upload to the bucket.
-const BUCKET_PAUSE: Duration = Duration::from_secs(2);
+const BUCKET_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// How long to wait behind other files' uploads to the bucket. A healthy bucket is faster than diverting the data.
 const OTHER_UPLOADS_WAIT: Duration = Duration::from_secs(1);
 /// How long to wait for a file's own uploads to the bucket. This allows for one retry, and leaves most of an
@@ -75,7 +75,7 @@ pub(crate) struct Log {
     ready: Notify,
     progress: watch::Sender<Progress>,
     /// Used space, as of the last response.
-    used: Mutex<Used>,
+    used: Mutex<SpaceUsed>,
 }
 
 #[derive(Debug)]
@@ -99,7 +99,7 @@ struct State {
 impl State {
     /// Whether the log is large enough to be written without delay.
     fn is_full(&self) -> bool {
-        self.pending.bytes() >= FULL_BYTES.min(self.backlog.limit_bytes / 2)
+        self.pending.bytes() >= FLUSH_THRESHOLD_BYTES.min(self.backlog.limit_bytes / 2)
     }
 }
 
@@ -164,7 +164,7 @@ impl Log {
     }
 
     /// Appends a record that needs no locks.
-    pub(crate) fn append_note(&self, change: Change) -> RecordNumber {
+    pub(crate) fn append_without_locks(&self, change: Change) -> RecordNumber {
         self.append(Record { locks: Vec::new(), changes: vec![change] }, NewExtents::default())
     }
 
@@ -199,7 +199,7 @@ impl Log {
 
     async fn flush_for(&self, upto: RecordNumber, is_needed: impl Fn(Ino) -> bool) -> Result<(), Errno> {
         if self.has_bucket && upto > self.written() {
-            let needs_upload = self.state.lock().pending.uploading(upto).into_iter().any(is_needed);
+            let needs_upload = self.state.lock().pending.uploading_files(upto).into_iter().any(is_needed);
             let limit = if needs_upload { OWN_UPLOADS_WAIT } else { OTHER_UPLOADS_WAIT };
             if timeout(limit, self.flush_without_timeout(upto)).await.is_err() {
                 self.divert(upto, false);
@@ -216,22 +216,24 @@ impl Log {
             drop(state);
             self.work.notify_one();
         }
-        self.until(|progress| progress.written >= upto).await
+        self.wait_until(|progress| progress.written >= upto).await
     }
 
     /// Waits until the log can accept another change. Fails with `ROFS` after a loss.
     pub(crate) async fn room(&self) -> Result<(), Errno> {
         self.losses.check_change()?;
-        self.room_for_note().await
+        self.wait_for_record_room().await
     }
 
     /// Waits until there is room for another record. Uploads to a bucket do not count against this room. Fails with
     /// `INTERRUPTED` if the log has ended.
-    pub(crate) async fn room_for_note(&self) -> Result<(), Errno> {
+    pub(crate) async fn wait_for_record_room(&self) -> Result<(), Errno> {
         if self.is_ended() {
             return Err(INTERRUPTED);
         }
-        self.until(|_| self.has_record_room() && self.stalled_for() < UNCONFIRMED_MAX).await.map_err(|_| INTERRUPTED)
+        self.wait_until(|_| self.has_record_room() && self.stalled_for() < UNCONFIRMED_MAX)
+            .await
+            .map_err(|_| INTERRUPTED)
     }
 
     /// Whether the data waiting for the members is below its limit.
@@ -253,8 +255,8 @@ impl Log {
     }
 
     /// Waits until [`Log::has_extent_room`] is true or fails. The caller must not hold any inodes.
-    pub(super) async fn extent_room(&self) -> Result<(), Errno> {
-        self.until(|progress| progress.is_bucket_full || self.is_below_limit()).await.map_err(|_| INTERRUPTED)
+    pub(super) async fn wait_for_extent_room(&self) -> Result<(), Errno> {
+        self.wait_until(|progress| progress.is_bucket_full || self.is_below_limit()).await.map_err(|_| INTERRUPTED)
     }
 
     fn is_below_limit(&self) -> bool {
@@ -271,18 +273,18 @@ impl Log {
     }
 
     /// Records the used space that the store has reported.
-    pub(crate) fn set_used(&self, used: Used) {
+    pub(crate) fn set_used(&self, used: SpaceUsed) {
         *self.used.lock() = used;
     }
 
     /// Used space, including changes that have not reached the store yet.
-    pub(crate) fn used(&self) -> Used {
+    pub(crate) fn used(&self) -> SpaceUsed {
         let used = *self.used.lock();
-        Used { memory: used.memory + self.state.lock().pending.bytes() as u64, ..used }
+        SpaceUsed { memory: used.memory + self.state.lock().pending.bytes() as u64, ..used }
     }
 
     /// Resolves with the reason when the store rejects a record.
-    pub(crate) async fn failed(&self) -> String {
+    pub(crate) async fn wait_for_failure(&self) -> String {
         let mut progress = self.progress.subscribe();
         let failed = progress.wait_for(|progress| progress.failure.is_some()).await;
         failed.map(|progress| progress.failure.clone().unwrap_or_default()).unwrap_or_default()
@@ -336,7 +338,7 @@ impl Log {
         self.progress.send_modify(|progress| progress.failure = progress.failure.take().or(Some(reason)));
     }
 
-    async fn until(&self, is_reached: impl Fn(&Progress) -> bool) -> Result<(), Errno> {
+    async fn wait_until(&self, is_reached: impl Fn(&Progress) -> bool) -> Result<(), Errno> {
         let mut progress = self.progress.subscribe();
         let seen = progress.wait_for(|progress| progress.failure.is_some() || is_reached(progress)).await;
         // If there was no failure, the wait ended because the condition was true.
@@ -354,14 +356,14 @@ impl Log {
 
     async fn commit(&self, store: &StoreClient) {
         loop {
-            self.due().await;
+            self.wait_until_due().await;
             let limit_bytes = {
                 let State { pending, backlog, .. } = &mut *self.state.lock();
                 backlog.on_writing(Instant::now(), self.bytes_for_members(pending));
                 backlog.limit_bytes
             };
-            self.unblocked().await;
-            let commits = self.state.lock().pending.commits(limit_bytes);
+            self.wait_until_unblocked().await;
+            let commits = self.state.lock().pending.encode_commits(limit_bytes);
             let encoded: Vec<Bytes> = commits.iter().map(|(commit, _)| commit.clone()).collect();
             let results = loop {
                 match store.execute_all(encoded.clone()).await {
@@ -381,7 +383,7 @@ impl Log {
                         tracing::warn!(%extent, "some file data is stored on too few members; uploading it again");
                         self.state.lock().pending.forget_copies();
                         self.new_extents.notify_one();
-                        sleep(COPIES_PAUSE).await;
+                        sleep(COPIES_RETRY_DELAY).await;
                         break;
                     }
                     Err(denial @ Denial::Fenced) => return self.fail(denial.to_string()),
@@ -408,7 +410,7 @@ impl Log {
     }
 
     /// Waits until the log is due to be written.
-    async fn due(&self) {
+    async fn wait_until_due(&self) {
         loop {
             let (is_empty, is_due) = {
                 let written = self.written();
@@ -429,7 +431,7 @@ impl Log {
     }
 
     /// Waits until the oldest record can be sent.
-    async fn unblocked(&self) {
+    async fn wait_until_unblocked(&self) {
         while self.state.lock().pending.is_blocked() {
             let is_silent = timeout(OTHER_UPLOADS_WAIT, self.ready.notified()).await.is_err();
             if self.has_bucket {
@@ -457,7 +459,7 @@ impl Log {
     /// Stores extents immediately, even if the log is not due yet.
     async fn store_extents(&self, copies: &Copies) -> ! {
         let mut running = FuturesUnordered::new();
-        let at_once = if self.has_bucket { OBJECTS_AT_ONCE } else { EXTENTS_AT_ONCE };
+        let at_once = if self.has_bucket { CONCURRENT_OBJECTS_MAX } else { CONCURRENT_EXTENTS_MAX };
         let next = || self.state.lock().pending.to_store.pop_front();
         loop {
             while running.len() < at_once
@@ -483,7 +485,7 @@ impl Log {
             bucket.warn(&format!("cannot save changes yet, retrying: {failure}"));
             self.progress.send_modify(|progress| progress.is_bucket_full |= failure.is_full());
             self.divert(RecordNumber::MAX, failure.is_full());
-            sleep(BUCKET_PAUSE).await;
+            sleep(BUCKET_RETRY_DELAY).await;
         }
         let is_used = self.state.lock().pending.on_stored(extent, &[IN_BUCKET]);
         self.progress.send_modify(|progress| progress.is_bucket_full = false);

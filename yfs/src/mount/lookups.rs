@@ -28,7 +28,7 @@ use super::session::Session;
 use crate::model::inode::{Ino, Name};
 
 /// Below this many threads, the table is not scanned for threads that have exited.
-const THREADS_MIN: usize = 1024;
+const PRUNE_THRESHOLD: usize = 1024;
 
 /// The id of the thread behind a request, or 0 if it is outside the mount's PID namespace.
 pub(super) type Thread = u32;
@@ -68,7 +68,7 @@ impl Lookups {
             return None;
         }
         let mut table = self.0.lock();
-        table.remove_ended_threads();
+        table.remove_exited_threads();
         table.refused.remove(&thread);
         let recent = table.threads.entry(thread).or_default();
         let last = recent.last.replace(Lookup { dir, name: name.clone(), found });
@@ -92,8 +92,8 @@ impl Lookups {
 }
 
 impl Table {
-    fn remove_ended_threads(&mut self) {
-        if self.threads.len() >= THREADS_MIN.max(2 * self.living) {
+    fn remove_exited_threads(&mut self) {
+        if self.threads.len() >= PRUNE_THRESHOLD.max(2 * self.living) {
             let has_ended = |thread: Pid| test_kill_process(thread) == Err(Errno::SRCH);
             self.threads.retain(|thread, _| !Pid::from_raw(thread.cast_signed()).is_some_and(has_ended));
             self.refused.retain(|thread, _| self.threads.contains_key(thread));
@@ -155,14 +155,14 @@ mod tests {
     }
 
     #[test]
-    fn threads_that_have_ended_are_removed() {
+    fn exited_threads_are_removed() {
         let lookups = Lookups::default();
         let name = Name::from("name");
         // Linux never assigns a thread id above 2^22.
-        for thread in [std::process::id()].into_iter().chain((1 << 23..).take(5 * THREADS_MIN)) {
+        for thread in [std::process::id()].into_iter().chain((1 << 23..).take(5 * PRUNE_THRESHOLD)) {
             lookups.record(thread, (DIR, &name), FILE);
         }
-        assert!(lookups.0.lock().threads.len() <= THREADS_MIN);
+        assert!(lookups.0.lock().threads.len() <= PRUNE_THRESHOLD);
         assert!(lookups.record(std::process::id(), (Ino::ROOT, &name), FILE).is_some());
     }
 }

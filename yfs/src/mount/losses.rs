@@ -83,7 +83,7 @@ impl Losses {
     }
 
     /// Records that a mapping's write-back has failed. The kernel does not retry it.
-    pub(super) fn add_pages(&self, ino: Ino, error: Errno) {
+    pub(super) fn add_write_back_failure(&self, ino: Ino, error: Errno) {
         // The kernel reports the error to the file's descriptors, so we only need to report it on the root directory.
         let files = HashSet::from([Ino::ROOT]);
         let path = self.paths.lock().of(ino);
@@ -113,7 +113,7 @@ impl Losses {
     }
 
     /// Whether there has been a loss since [`Losses::on_stopping`].
-    pub(super) fn has_loss_in_stop(&self) -> bool {
+    pub(super) fn has_loss_since_stopping(&self) -> bool {
         let state = self.state.lock();
         state.count_at_stop.is_some_and(|count| count < state.count)
     }

@@ -20,7 +20,7 @@ use crate::model::service::{Ask, StoreAnswer};
 
 /// A file to create.
 #[derive(Clone, Debug)]
-pub(crate) struct New {
+pub(crate) struct NewFile {
     /// Type and permissions.
     pub(crate) mode: u32,
     pub(crate) uid: u32,
@@ -96,7 +96,7 @@ impl Session {
             if needs_more && self.load_more_entries(&dir).await.is_err() {
                 return;
             }
-            let mut inodes = dir.cache().entries.ahead(name);
+            let mut inodes = dir.cache().entries.inodes_to_prefetch(name);
             drop(dir);
             if !inodes.is_empty() {
                 inodes.push(ino);
@@ -115,7 +115,7 @@ impl Session {
         &self,
         dir: Ino,
         name: &Name,
-        new: New,
+        new: NewFile,
         flags: i32,
         needs_claim: bool,
     ) -> Result<Held, Errno> {
@@ -169,7 +169,7 @@ impl Session {
     }
 
     /// Creates a file, and returns the held inode.
-    pub(crate) async fn create(&self, dir: Ino, name: &Name, new: New) -> Result<Held, Errno> {
+    pub(crate) async fn create(&self, dir: Ino, name: &Name, new: NewFile) -> Result<Held, Errno> {
         self.log.room().await?;
         self.check_space()?;
         if new.target.as_ref().is_some_and(|target| target.len() > TARGET_MAX_BYTES) {
@@ -183,7 +183,7 @@ impl Session {
         if parent.links == 0 {
             return Err(Errno::NOENT);
         }
-        let inode = first_state(new, &dir, &parent);
+        let inode = initial_inode(new, &dir, &parent);
         if inode.is_directory() && parent.links >= LINKS_MAX {
             return Err(Errno::MLINK);
         }
@@ -282,7 +282,7 @@ fn is_own_plain_file(inode: &Inode, uid: u32) -> bool {
 }
 
 /// Builds the inode of a new file in the directory `dir`, whose inode is `parent`.
-fn first_state(new: New, dir: &Held, parent: &Inode) -> Inode {
+fn initial_inode(new: NewFile, dir: &Held, parent: &Inode) -> Inode {
     let time = Time::now();
     let is_directory = FileType::from_raw_mode(new.mode) == FileType::Directory;
 

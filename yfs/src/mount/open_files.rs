@@ -5,7 +5,7 @@
 //!
 //! - An application has it open.
 //! - This mount has removed its last name, and the kernel still refers to it.
-//! - The kernel refers to it and has asked for it within [`LOOKED_UP_FOR`], so it may be about to open it. Older
+//! - The kernel refers to it and has asked for it within [`IN_USE_AFTER_LOOKUP`], so it may be about to open it. Older
 //!   references do not count, because the kernel also keeps them for cached names, and they would tie up the space of
 //!   files that other mounts remove.
 
@@ -23,7 +23,7 @@ use crate::model::change::Change;
 use crate::model::inode::Ino;
 
 /// How long an inode counts as in use after the kernel has asked for it.
-const LOOKED_UP_FOR: Duration = Duration::from_secs(5);
+const IN_USE_AFTER_LOOKUP: Duration = Duration::from_secs(5);
 
 /// Whether a reply gives the kernel another reference to its inode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +111,7 @@ impl OpenFiles {
     }
 
     /// Whether this mount has removed the last name of an inode that is in use.
-    pub(super) fn is_unnamed(&self, ino: Ino) -> bool {
+    pub(super) fn is_unlinked(&self, ino: Ino) -> bool {
         self.table.lock().inodes.get(&ino).is_some_and(|used| used.is_unnamed)
     }
 
@@ -126,7 +126,7 @@ impl OpenFiles {
         self.remove_if_unused(table, ino);
         let (Some(used), Some(log)) = (table.inodes.get_mut(&ino), &table.log) else { return 0 };
         if used.noted == 0 {
-            used.noted = log.append_note(Change::Open(ino));
+            used.noted = log.append_without_locks(Change::Open(ino));
         }
         used.noted
     }
@@ -134,33 +134,33 @@ impl OpenFiles {
     /// Removes the inodes that have expired.
     pub(crate) fn expire(&self) {
         let Table { log, inodes } = &mut *self.table.lock();
-        inodes.retain(|ino, used| self.stays(*ino, used, log.as_deref()));
+        inodes.retain(|ino, used| self.retain_or_report_unused(*ino, used, log.as_deref()));
     }
 
     /// Switches to the log that receives the notes. A new session holds no locks, so all inodes are noted.
     pub(crate) fn set_log(&self, log: Option<Arc<Log>>) {
         let mut table = self.table.lock();
         for (ino, used) in &mut table.inodes {
-            used.noted = log.as_ref().map_or(0, |log| log.append_note(Change::Open(*ino)));
+            used.noted = log.as_ref().map_or(0, |log| log.append_without_locks(Change::Open(*ino)));
         }
         table.log = log;
     }
 
     fn remove_if_unused(&self, table: &mut Table, ino: Ino) {
-        if table.inodes.get(&ino).is_some_and(|used| !self.stays(ino, used, table.log.as_deref())) {
+        if table.inodes.get(&ino).is_some_and(|used| !self.retain_or_report_unused(ino, used, table.log.as_deref())) {
             table.inodes.remove(&ino);
         }
     }
 
     /// Whether an inode is still in use. If not, this informs the store.
-    fn stays(&self, ino: Ino, used: &Use, log: Option<&Log>) -> bool {
-        let is_recent = used.looked_up.is_some_and(|time| time.elapsed() < LOOKED_UP_FOR);
+    fn retain_or_report_unused(&self, ino: Ino, used: &Use, log: Option<&Log>) -> bool {
+        let is_recent = used.looked_up.is_some_and(|time| time.elapsed() < IN_USE_AFTER_LOOKUP);
         let stays = used.handles > 0 || (used.is_unnamed || is_recent) && self.kernel.refers_to(ino);
         if !stays
             && used.noted > 0
             && let Some(log) = log
         {
-            log.append_note(Change::Close(ino));
+            log.append_without_locks(Change::Close(ino));
         }
         stays
     }

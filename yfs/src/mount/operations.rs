@@ -17,7 +17,7 @@ use crate::model::limits::OPERATION_TIMEOUT;
 use crate::model::ranges::{Kind, Owner};
 
 /// Delay before retrying an interrupted operation.
-const REPEAT_PAUSE: Duration = Duration::from_millis(10);
+const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// A request that arrives this soon after a timeout has probably been queued in the kernel, which serializes writes to
 /// the same file and operations on the same name, and retries failed lookups.
 const QUEUED_WITHIN: Duration = Duration::from_millis(200);
@@ -57,7 +57,7 @@ impl Mount {
     }
 
     /// The minimum grace period for a write-back of this file's pages.
-    pub(super) fn grace_of_pages(&self, ino: Ino) -> Duration {
+    pub(super) fn write_back_grace(&self, ino: Ino) -> Duration {
         if self.lock_owners.lock().of(ino).0.is_empty() { Duration::ZERO } else { LOCKED_PAGES_GRACE }
     }
 
@@ -73,7 +73,7 @@ impl Mount {
         tokio::select! {
             // An operation that does not wait needs no timer.
             biased;
-            result = self.run_unlimited(least, operation) => result,
+            result = self.run_without_timeout(least, operation) => result,
             () = self.time_out(least) => Err(self.on_timeout()),
         }
     }
@@ -83,7 +83,7 @@ impl Mount {
         let began = Instant::now();
         let was_queued = least.is_zero() && self.timed_out.lock().is_some_and(|time| time.elapsed() < QUEUED_WITHIN);
         sleep(QUEUED_TIMEOUT).await;
-        while !((was_queued || self.ends_waits()) && self.has_outage()) {
+        while !((was_queued || self.should_stop_waiting()) && self.has_outage()) {
             // Without a grace period, this expires slightly before the timeouts of the operation's own steps.
             let limit = self.grace(least).max(OPERATION_TIMEOUT - QUEUED_WITHIN);
             let Some(left) = limit.checked_sub(began.elapsed()) else {
@@ -109,13 +109,13 @@ impl Mount {
     }
 
     /// Whether it is pointless to wait for the next session.
-    fn ends_waits(&self) -> bool {
+    fn should_stop_waiting(&self) -> bool {
         self.is_stopping.load(Ordering::Relaxed) || self.has_other_store.load(Ordering::Relaxed)
     }
 
     fn grace(&self, least: Duration) -> Duration {
         let grace = least.max(self.settings.outage_grace);
-        if self.ends_waits() {
+        if self.should_stop_waiting() {
             Duration::ZERO
         } else if self.store.link.is_recent() || self.other_links.is_recent() {
             grace.max(SLOW_LINK_GRACE)
@@ -125,13 +125,13 @@ impl Mount {
     }
 
     fn has_outage(&self) -> bool {
-        let has_lease = self.present().is_some_and(|session| !session.is_suspended.load(Ordering::Relaxed));
+        let has_lease = self.current_session().is_some_and(|session| !session.is_suspended.load(Ordering::Relaxed));
         !has_lease || !self.store.silent_for().is_zero()
     }
 
     /// Runs an operation that may wait for other applications, and retries it if it fails with [`INTERRUPTED`]. Its
     /// steps have a grace period of at least `least`.
-    pub(crate) async fn run_unlimited<T, F>(
+    pub(crate) async fn run_without_timeout<T, F>(
         &self,
         least: Duration,
         operation: impl Fn(Arc<Session>) -> F,
@@ -146,7 +146,7 @@ impl Mount {
             };
             match result {
                 Err(TIMED_OUT) if self.grace(least).is_zero() => return Err(Errno::IO),
-                Err(INTERRUPTED | TIMED_OUT) => sleep(REPEAT_PAUSE).await,
+                Err(INTERRUPTED | TIMED_OUT) => sleep(RETRY_DELAY).await,
                 result => return result,
             }
         }
@@ -170,7 +170,7 @@ impl Mount {
             return Ok(());
         }
         let mut files = self.handles.writable_files();
-        files.retain(|ino| self.pages.has(*ino) && !self.lock_owners.lock().is_claimed(*ino));
+        files.retain(|ino| self.pages.may_have_pages(*ino) && !self.lock_owners.lock().is_claimed(*ino));
         if files.is_empty() {
             return Ok(());
         }
@@ -188,7 +188,7 @@ impl Mount {
     pub(crate) async fn unlock_range(&self, ino: Ino, range: Range) -> Result<(), Errno> {
         let owner = self.lock_owners.lock().owner(ino, range);
         self.unlock(ino, owner.as_slice(), range.start, range.end).await?;
-        self.list_lock(ino, range);
+        self.update_lock_list(ino, range);
         if range.kind == Kind::File {
             self.handles.on_flock_unlocked(range.handle);
         }
@@ -201,12 +201,12 @@ impl Mount {
             return Ok(());
         }
         loop {
-            match self.present() {
+            match self.current_session() {
                 Some(session) => match session.unlock(ino, owners, start, end).await {
-                    Err(INTERRUPTED) => sleep(REPEAT_PAUSE).await,
+                    Err(INTERRUPTED) => sleep(RETRY_DELAY).await,
                     result => return result,
                 },
-                None if self.ends_waits() => return Ok(()),
+                None if self.should_stop_waiting() => return Ok(()),
                 None => drop(timeout(POLL_INTERVAL, self.session()).await),
             }
         }
@@ -235,7 +235,7 @@ impl Mount {
     pub(crate) async fn release(&self, ino: Ino, handle: HandleId) -> Result<(), Errno> {
         self.handles.release(handle);
         self.lock_list.lock().release(ino, handle);
-        if let Some(session) = self.present() {
+        if let Some(session) = self.current_session() {
             session.listings.lock().remove(&handle);
             session.tidy_closed(ino);
         }
@@ -249,13 +249,13 @@ impl Mount {
         unlocked.and(written_back)
     }
 
-    fn present(&self) -> Option<Arc<Session>> {
+    fn current_session(&self) -> Option<Arc<Session>> {
         self.current.borrow().clone()
     }
 
     /// Returns the current session, waiting for a new one if the last has ended.
     async fn session(&self) -> Result<Arc<Session>, Errno> {
-        if let Some(session) = self.present() {
+        if let Some(session) = self.current_session() {
             return Ok(session);
         }
         let mut current = self.current.subscribe();

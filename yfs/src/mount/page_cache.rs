@@ -140,16 +140,16 @@ impl PageCache {
     }
 
     /// Waits until a file's pages have been dropped. The caller must not hold the file.
-    pub(crate) async fn dropped(&self, ino: Ino) {
-        self.until(ino, |pages| pages.drops == 0).await;
+    pub(crate) async fn wait_until_dropped(&self, ino: Ino) {
+        self.wait_until(ino, |pages| pages.drops == 0).await;
     }
 
     /// Waits until a file's pages have been dropped, or until the drop may need the file's lock.
-    pub(crate) async fn dropped_or_blocked(&self, ino: Ino) {
-        self.until(ino, |pages| pages.drops == 0 || pages.requests > 0).await;
+    pub(crate) async fn wait_until_dropped_or_blocked(&self, ino: Ino) {
+        self.wait_until(ino, |pages| pages.drops == 0 || pages.requests > 0).await;
     }
 
-    async fn until(&self, ino: Ino, is_reached: impl Fn(&Pages) -> bool) {
+    async fn wait_until(&self, ino: Ino, is_reached: impl Fn(&Pages) -> bool) {
         let is_over = |files: &HashMap<Ino, Pages>| files.get(&ino).is_none_or(&is_reached);
         if !is_over(&self.files.borrow()) {
             drop(tokio::time::timeout(DROP_WAIT_MAX, self.files.subscribe().wait_for(is_over)).await);
@@ -157,7 +157,7 @@ impl PageCache {
     }
 
     /// Whether the kernel may have cached pages for a file, including any that it is dropping.
-    pub(super) fn has(&self, ino: Ino) -> bool {
+    pub(super) fn may_have_pages(&self, ino: Ino) -> bool {
         self.files.borrow().contains_key(&ino)
     }
 

@@ -5,7 +5,7 @@
 //! locked file open on the old mount; see `losses.rs` for `flock`, and `handles.rs` for `fcntl`.
 //!
 //! The kernel does not list a FUSE file system's locks, and the store cannot look them up by mount, so each mount keeps
-//! a *lock list* in [`LISTS`], and holds a lock on that list while it runs. A list describes running processes, so it
+//! a *lock list* in [`LOCK_LISTS_DIR`], and holds a lock on that list while it runs. A list describes running processes, so it
 //! need not survive a reboot. A mount can only find holders in its own PID namespace.
 
 use std::collections::HashMap;
@@ -28,7 +28,7 @@ use crate::model::inode::Ino;
 use crate::model::ranges::Kind;
 
 /// The directory that holds all lock lists. Their names have the form `MOUNT_POINT-DEVICE-RANDOM`, in hexadecimal.
-const LISTS: &str = "/run/yfs-mounts";
+const LOCK_LISTS_DIR: &str = "/run/yfs-mounts";
 /// Interval between checks of the predecessors and their holders.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// An inode number that no file has. It marks free slots in a list, and the handles that represent inherited locks.
@@ -82,7 +82,7 @@ impl Mount {
     /// blocks, and must be called before the mount serves its first request.
     pub(crate) fn inherit_locks(self: &Arc<Self>, directory: &Path) {
         let own = mount_point_id(directory);
-        for entry in fs::read_dir(LISTS).into_iter().flatten().flatten() {
+        for entry in fs::read_dir(LOCK_LISTS_DIR).into_iter().flatten().flatten() {
             let Some((mount_point, predecessor)) = Predecessor::open(entry.path()) else { continue };
             if mount_point != own {
                 predecessor.remove_if_unused();
@@ -99,14 +99,14 @@ impl Mount {
         match create_list(directory) {
             Ok(file) => self.lock_list.lock().file = Some(file),
             Err(error) => tracing::warn!(
-                "cannot create a file in {LISTS}: {error}; if this mount crashes, stop the processes that held file \
+                "cannot create a file in {LOCK_LISTS_DIR}: {error}; if this mount crashes, stop the processes that held file \
                  locks before you mount again"
             ),
         }
     }
 
     /// Updates the lock list after a process has locked or unlocked a range.
-    pub(super) fn list_lock(&self, ino: Ino, range: Range) {
+    pub(super) fn update_lock_list(&self, ino: Ino, range: Range) {
         let mut list = self.lock_list.lock();
         if self.lock_owners.lock().has_write_lock(ino, range) {
             list.add(ino, range);
@@ -126,7 +126,7 @@ impl Mount {
             if lock.kind == Kind::File {
                 self.losses.add_inherited_flock(handle, &path, pid);
             } else {
-                self.handles.bar(BarredProcess { ino: NO_FILE, handle, owner: 0, pid });
+                self.handles.bar_process(BarredProcess { ino: NO_FILE, handle, owner: 0, pid });
                 tracing::error!(
                     "process {pid} lost a write lock when the previous mount ended, so it cannot access any file on \
                      this mount until it closes {path}"
@@ -297,8 +297,8 @@ impl Holder {
 fn create_list(directory: &Path) -> io::Result<(File, PathBuf)> {
     let device = device_of(&cached_attributes(directory)?);
     let name = format!("{:x}-{device:x}-{:x}", mount_point_id(directory), rand::random::<u64>());
-    let path = Path::new(LISTS).join(name);
-    DirBuilder::new().recursive(true).mode(0o700).create(LISTS)?;
+    let path = Path::new(LOCK_LISTS_DIR).join(name);
+    DirBuilder::new().recursive(true).mode(0o700).create(LOCK_LISTS_DIR)?;
     // Other mounts remove lists that they find unlocked, but ignore this temporary name.
     let new = path.with_extension("new");
     let file = File::create_new(&new)?;

@@ -12,13 +12,13 @@ use rustix::io::Errno;
 use super::edit::Edit;
 use super::held::Held;
 use super::names::{Remove, check_removal, find};
-use super::session::{Session, refused};
+use super::session::{Session, lock_errno};
 use crate::model::inode::{Entry, Extra, Ino, Name};
 use crate::model::limits::{LINKS_MAX, OPERATION_TIMEOUT};
 
 /// What happens if the new name exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Existing {
+pub(crate) enum OnExisting {
     /// It is replaced.
     Replace,
     /// The rename fails.
@@ -35,7 +35,7 @@ impl Session {
     ///
     /// Locks must be acquired in inode number order, so this first looks up both names, then locks all the inodes, and
     /// starts over if a name refers to a different inode by then.
-    pub(crate) async fn rename(&self, from: At<'_>, to: At<'_>, existing: Existing) -> Result<(), Errno> {
+    pub(crate) async fn rename(&self, from: At<'_>, to: At<'_>, existing: OnExisting) -> Result<(), Errno> {
         self.log.room().await?;
         let (old_dir, old_name) = from;
         let (new_dir, new_name) = to;
@@ -76,7 +76,7 @@ impl Session {
         new_dir: Ino,
         source: Entry,
         target: Option<Entry>,
-        existing: Existing,
+        existing: OnExisting,
     ) -> Result<Option<LockGuard>, Errno> {
         let involves_directory = source.kind == directory() || target.is_some_and(|entry| entry.kind == directory());
         if old_dir == new_dir || !involves_directory {
@@ -86,7 +86,7 @@ impl Session {
         let moves = self.lock_moves().await?;
         self.check_ancestors(source.ino, new_dir).await?;
         // An exchange also moves the target, in the other direction.
-        if existing == Existing::Exchange
+        if existing == OnExisting::Exchange
             && let Some(target) = target
         {
             self.check_ancestors(target.ino, old_dir).await?;
@@ -104,14 +104,14 @@ impl Session {
         (new, new_name): (&Held, &Name),
         source: &Held,
         target: Option<&Held>,
-        existing: Existing,
+        existing: OnExisting,
     ) -> Result<(), Errno> {
         match (target, existing) {
-            (Some(_), Existing::Keep) => return Err(Errno::EXIST),
-            (None, Existing::Exchange) => return Err(Errno::NOENT),
+            (Some(_), OnExisting::Keep) => return Err(Errno::EXIST),
+            (None, OnExisting::Exchange) => return Err(Errno::NOENT),
             // Both names refer to the same file, so POSIX requires that nothing happens.
             (Some(target), _) if target.ino() == source.ino() => return Ok(()),
-            (Some(target), Existing::Replace) => {
+            (Some(target), OnExisting::Replace) => {
                 // A directory can replace only an empty directory, and a file only a file.
                 let what = if source.inode().is_directory() { Remove::Directory } else { Remove::File };
                 check_removal(&target.inode(), what)?;
@@ -132,12 +132,12 @@ impl Session {
             new_place = edit.remove_entry(new, new_name, target);
             match existing {
                 // The target takes the old name. `set_parent` does nothing unless the inode is a directory.
-                Existing::Exchange => {
+                OnExisting::Exchange => {
                     edit.add_entry(old, old_name, target, old_place);
                     edit.update(target, |inode| set_parent(&mut inode.extra, old.ino()));
                 }
                 // `Keep` with a target has already returned an error above.
-                Existing::Replace | Existing::Keep => edit.unlink(target),
+                OnExisting::Replace | OnExisting::Keep => edit.unlink(target),
             }
         }
         edit.add_entry(new, new_name, source, new_place);
@@ -155,7 +155,7 @@ impl Session {
     async fn lock_moves(&self) -> Result<LockGuard, Errno> {
         let name = format!("{}/moves", self.prefix);
         let acquired = self.wait_for_lock(self.locks.acquire_timeout(name, Mode::Exclusive, OPERATION_TIMEOUT)).await;
-        acquired.map_err(|error| refused("the directory tree for a rename", &error))
+        acquired.map_err(|error| lock_errno("the directory tree for a rename", &error))
     }
 
     /// Fails if `dir` is the inode or one of its descendants. The caller holds the move lock, so no directory can

@@ -46,9 +46,9 @@ impl Mount {
         // An application may have changed a file after its last name was removed. The store only keeps such a file
         // while a mount has it open (Y4), so open it for the replay, and close it afterwards unless an application is
         // using it.
-        let unnamed = unnamed_inodes(&changes);
+        let unnamed = unlinked_inodes(&changes);
         for ino in &unnamed {
-            session.log.append_note(Change::Open(*ino));
+            session.log.append_without_locks(Change::Open(*ino));
         }
         if !changes.is_empty() {
             tracing::info!("replaying {} from the previous session", counted(changes.len(), "change"));
@@ -57,20 +57,20 @@ impl Mount {
         self.open_files.set_log(Some(Arc::clone(&session.log)));
         for ino in unnamed {
             if !self.open_files.is_used(ino) {
-                session.log.append_note(Change::Close(ino));
+                session.log.append_without_locks(Change::Close(ino));
             }
         }
         *latest = Some(Arc::clone(session));
     }
 
     /// Reports the changes that the store may be missing as lost, because no further session will replay them.
-    pub(crate) fn give_up_changes(&self, reason: &str) {
+    pub(crate) fn report_changes_lost(&self, reason: &str) {
         let latest = self.latest.lock().clone();
         latest.inspect(|session| drop(session.log.close(Err(reason.into()))));
     }
 
     /// Logs a warning if the store does not support replays.
-    pub(super) async fn warn_without_replays(self: Arc<Self>) {
+    pub(super) async fn warn_if_replays_unsupported(self: Arc<Self>) {
         let counted = self.store.count_executed(MountId(0)).await;
         if matches!(counted, Err(StoreError::Refused(Refusal::Denied(_)))) {
             tracing::warn!(
@@ -101,7 +101,7 @@ impl Mount {
 }
 
 /// The inodes that one of these records leaves without a name.
-fn unnamed_inodes(records: &[(Record, NewExtents)]) -> BTreeSet<Ino> {
+fn unlinked_inodes(records: &[(Record, NewExtents)]) -> BTreeSet<Ino> {
     let changes = records.iter().flat_map(|(record, _)| &record.changes);
     let unnamed = changes.filter_map(|change| match change {
         Change::Update(ino, inode) if inode.links == 0 => Some(*ino),

@@ -16,18 +16,18 @@ use rustix::io::Errno;
 use super::handles::HandleId;
 use super::kernel_cache::Attributes;
 use super::listing::Listing;
-use crate::model::change::Used;
+use crate::model::change::SpaceUsed;
 use crate::model::inode::{Ino, Inode};
 use crate::model::limits::{BLOCK_BYTES, NAME_MAX_BYTES, SPACE_BYTES};
 use crate::model::ranges::RangeLock;
 use crate::model::service::Details;
 
 /// Tells the kernel not to cache a reply.
-const NO_TIME: Duration = Duration::ZERO;
+const ZERO_TTL: Duration = Duration::ZERO;
 /// Always the same, because inode numbers are never reused.
 const GENERATION: Generation = Generation(0);
 /// Number of positions that `.` and `..` take up at the start of a listing.
-pub(super) const DOTS: u64 = 2;
+pub(super) const DOT_ENTRIES: u64 = 2;
 
 /// Sends a result of type `T` as the reply to a kernel request.
 pub(super) trait Reply<T>: Send + 'static {
@@ -53,7 +53,7 @@ pub(super) struct Listed {
 
 /// Used and free space.
 pub(super) struct Space {
-    pub(super) used: Used,
+    pub(super) used: SpaceUsed,
     /// Free space on the disks in bytes.
     pub(super) free_disk: u64,
     /// Free space for large files' data, in bytes.
@@ -83,15 +83,15 @@ reply! {
     ReplyEmpty(()): |reply, ()| reply.ok();
     ReplyData(Vec<u8>): |reply, data| reply.data(&data);
     ReplyWrite(u32): |reply, written| reply.written(written);
-    ReplyEntry((Ino, Inode)): |reply, (ino, inode)| reply.entry(&NO_TIME, &attributes(ino, &inode), GENERATION);
+    ReplyEntry((Ino, Inode)): |reply, (ino, inode)| reply.entry(&ZERO_TTL, &attributes(ino, &inode), GENERATION);
     ReplyEntry(Attributes): |reply, lent| {
-        reply.entry_with_ttls(&lent.valid_for, &NO_TIME, &lent_attributes(&lent), GENERATION);
+        reply.entry_with_ttls(&lent.valid_for, &ZERO_TTL, &lent_attributes(&lent), GENERATION);
     };
     ReplyAttr(Attributes): |reply, lent| reply.attr(&lent.valid_for, &lent_attributes(&lent));
     ReplyLseek(u64): |reply, offset| reply.offset(offset);
-    ReplyAttr((Ino, Inode)): |reply, (ino, inode)| reply.attr(&NO_TIME, &attributes(ino, &inode));
+    ReplyAttr((Ino, Inode)): |reply, (ino, inode)| reply.attr(&ZERO_TTL, &attributes(ino, &inode));
     ReplyCreate((Ino, Inode, HandleId)): |reply, (ino, inode, HandleId(handle))| {
-        reply.created(&NO_TIME, &attributes(ino, &inode), GENERATION, FileHandle(handle), FopenFlags::FOPEN_DIRECT_IO);
+        reply.created(&ZERO_TTL, &attributes(ino, &inode), GENERATION, FileHandle(handle), FopenFlags::FOPEN_DIRECT_IO);
     };
     ReplyOpen(OpenFile): |reply, OpenFile(handle)| reply.opened(FileHandle(handle.0), FopenFlags::FOPEN_DIRECT_IO);
     ReplyOpen(OpenDirectory): |reply, OpenDirectory(handle)| reply.opened(FileHandle(handle.0), FopenFlags::empty());
@@ -135,7 +135,7 @@ fn add_entries(mut reply: ReplyDirectory, listed: Listed) {
     }
     for (name, entry) in listing.entries {
         let kind = file_type(rustix::fs::FileType::from_raw_mode(entry.kind));
-        is_full = is_full || reply.add(INodeNo(entry.ino.0), entry.place + DOTS, kind, OsStr::from_bytes(&name));
+        is_full = is_full || reply.add(INodeNo(entry.ino.0), entry.place + DOT_ENTRIES, kind, OsStr::from_bytes(&name));
     }
     reply.ok();
 }

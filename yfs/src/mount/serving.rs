@@ -20,7 +20,7 @@ use tokio::sync::Notify;
 use super::file_locks::Range;
 use super::handles::HandleId;
 use super::keeper::Mount;
-use super::names::New;
+use super::names::NewFile;
 use super::privileges::Caller;
 use super::replies::Reply;
 use super::session::Session;
@@ -171,12 +171,12 @@ impl FileSystem {
         kind <= self.synchronous
     }
 
-    pub(super) fn make(&self, request: &Request, parent: INodeNo, name: &OsStr, new: New, reply: ReplyEntry) {
+    pub(super) fn make(&self, request: &Request, parent: INodeNo, name: &OsStr, new: NewFile, reply: ReplyEntry) {
         self.change(
             request,
             Changes::Names,
             reply,
-            (ino(parent), text(name), new),
+            (ino(parent), to_name(name), new),
             async |session, (dir, name, new)| {
                 let held = session.create(dir, &name, new).await?;
                 Ok((held.ino(), held.inode()))
@@ -226,14 +226,14 @@ impl FileSystem {
                 if !is_write {
                     mount.write_back_before_unlock(file, range).await?;
                 }
-                if waits { mount.run_unlimited(Duration::ZERO, lock).await } else { mount.run(lock).await }
+                if waits { mount.run_without_timeout(Duration::ZERO, lock).await } else { mount.run(lock).await }
             };
             tokio::select! {
                 biased;
                 locked = locked => locked?,
                 () = wait.signal.notified() => return Err(Errno::INTR),
             }
-            mount.list_lock(file, range);
+            mount.update_lock_list(file, range);
             // A signal does not interrupt this wait (K7), because the caller already has the lock.
             mount.pages.finish_drops().await;
             Ok(())
@@ -264,6 +264,6 @@ pub(super) fn caller(request: &Request) -> Caller {
     Caller { uid, gid, pid: request.pid() }
 }
 
-pub(super) fn text(name: &OsStr) -> Name {
+pub(super) fn to_name(name: &OsStr) -> Name {
     Name::copy_from_slice(name.as_bytes())
 }

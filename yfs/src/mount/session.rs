@@ -26,7 +26,7 @@ use super::kernel_cache::KernelCache;
 use super::listing::{Listing, PREFETCHES_MAX};
 use super::log::{Log, RecordNumber};
 use super::losses::Losses;
-use super::numbers::Numbers;
+use super::numbers::InodeNumbers;
 use super::open_files::OpenFiles;
 use super::page_cache::PageCache;
 use super::tidying::Untidy;
@@ -42,7 +42,7 @@ const NODES_MAX: usize = 100_000;
 /// Number of data blocks (128 MiB) that are cached between cleanups.
 const BLOCKS_MAX: usize = 8192;
 /// How long to wait for inodes that the application does not need yet. Another mount may be using one of them.
-const PREFETCH_MAX: Duration = Duration::from_secs(1);
+const PREFETCH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for a lock before suspecting that its holder is stuck; see `isolation.rs`.
 const LONG_WAIT: Duration = Duration::from_secs(2);
 
@@ -61,7 +61,7 @@ pub(crate) struct Session {
     /// The lock service's cluster id.
     pub(super) lock_cluster: u128,
     pub(crate) log: Arc<Log>,
-    pub(crate) numbers: Numbers,
+    pub(crate) numbers: InodeNumbers,
     pub(crate) open_files: Arc<OpenFiles>,
     /// Owners of byte-range locks.
     pub(super) lock_owners: Arc<Mutex<Owners>>,
@@ -96,7 +96,7 @@ impl Session {
             prefix,
             lock_cluster,
             log: Arc::new(Log::new(mount, has_bucket, Arc::clone(&owner.losses), Arc::clone(&untidy))),
-            numbers: Numbers::default(),
+            numbers: InodeNumbers::default(),
             lock_owners: Arc::clone(&owner.lock_owners),
             prefetches: Arc::new(Semaphore::new(PREFETCHES_MAX)),
             listings: Mutex::default(),
@@ -134,7 +134,7 @@ impl Session {
     }
 
     /// Whether even single blocks should go to disk, because the store's memory is half full.
-    pub(crate) fn saves_memory(&self) -> bool {
+    pub(crate) fn is_low_on_memory(&self) -> bool {
         self.log.used().memory > SPACE_BYTES / 2
     }
 
@@ -196,9 +196,9 @@ impl Session {
             // Another mount probably has these locks, so an upgrade would fail.
             let acquired = join_all(some.iter().map(async |ino| {
                 let node = self.node(*ino)?;
-                self.acquire_anew(node, mode).await.map(drop)
+                self.reacquire(node, mode).await.map(drop)
             }));
-            drop(timeout(PREFETCH_MAX, acquired).await);
+            drop(timeout(PREFETCH_TIMEOUT, acquired).await);
             let locked = some.iter().filter_map(|ino| self.lock_cached(*ino, mode)?.with_cache().err());
             let missing: Vec<Locked> = locked.collect();
             if missing.is_empty() { Ok(()) } else { self.load(&missing).await }
@@ -242,13 +242,13 @@ impl Session {
                 return Ok(Locked { node, guard });
             }
         }
-        self.acquire_anew(node, mode).await
+        self.reacquire(node, mode).await
     }
 
     /// Acquires a lock, first releasing it if this mount holds it in another mode.
-    async fn acquire_anew(&self, node: Arc<Node>, mode: Mode) -> Result<Locked, Errno> {
+    async fn reacquire(&self, node: Arc<Node>, mode: Mode) -> Result<Locked, Errno> {
         let acquired = self.wait_for_lock(node.lock.acquire_timeout(mode, OPERATION_TIMEOUT)).await;
-        let guard = acquired.map_err(|error| refused(format_args!("inode {}", node.ino), &error))?;
+        let guard = acquired.map_err(|error| lock_errno(format_args!("inode {}", node.ino), &error))?;
         Ok(Locked { node, guard })
     }
 
@@ -279,7 +279,7 @@ impl Session {
                 .retain(|ino, node| Arc::strong_count(node) > 1 || !node.is_written(written) || writable.contains(ino));
         }
         let lock =
-            self.locks.lock(self.lock_name(ino)).map_err(|error| refused(format_args!("inode {ino}"), &error))?;
+            self.locks.lock(self.lock_name(ino)).map_err(|error| lock_errno(format_args!("inode {ino}"), &error))?;
         let node = Arc::new(Node::new(ino, lock));
         nodes.insert(ino, Arc::clone(&node));
         Ok(node)
@@ -351,7 +351,7 @@ impl Session {
             if let StoreError::Refused(Refusal::Denied(denial @ Denial::Fenced)) = &error {
                 self.log.fail(denial.to_string());
             }
-            unavailable(&error)
+            store_errno(&error)
         })
     }
 
@@ -364,7 +364,7 @@ impl Session {
             self.pages.begin_drop(ino);
             // Tell the store that the inode is in use, so that another mount can remove the name but not the inode.
             self.flush(ino, self.open_files.note(ino)).await?;
-            self.pages.dropped_or_blocked(ino).await;
+            self.pages.wait_until_dropped_or_blocked(ino).await;
         }
         let Some(node) = self.nodes.lock().get(&ino).cloned() else { return Ok(()) };
         self.flush(ino, node.last_record.load(Ordering::Acquire)).await?;
@@ -402,7 +402,7 @@ impl Session {
 
     /// Drops cached blocks if there are too many. The caller should not hold any inodes, because the blocks of a file
     /// that is being changed are marked as overdue instead; see [`Session::hold_data`].
-    pub(crate) fn clean_blocks(&self) {
+    pub(crate) fn evict_blocks(&self) {
         if self.cached_blocks.load(Ordering::Relaxed) <= BLOCKS_MAX {
             return;
         }
@@ -440,7 +440,7 @@ pub(super) fn can_write(flags: i32) -> bool {
 }
 
 /// Converts a lock client error to an errno.
-pub(super) fn refused(what: impl Display, error: &AcquireError) -> Errno {
+pub(super) fn lock_errno(what: impl Display, error: &AcquireError) -> Errno {
     if matches!(error, AcquireError::SessionLost | AcquireError::Closed) {
         return INTERRUPTED;
     }
@@ -449,7 +449,7 @@ pub(super) fn refused(what: impl Display, error: &AcquireError) -> Errno {
 }
 
 /// Converts a store error to an errno.
-pub(crate) fn unavailable(error: &StoreError) -> Errno {
+pub(crate) fn store_errno(error: &StoreError) -> Errno {
     // Another mount has the lock, or has recovered this session.
     if matches!(error, StoreError::Refused(Refusal::Denied(_))) {
         return INTERRUPTED;

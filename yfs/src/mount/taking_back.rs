@@ -75,15 +75,15 @@ impl Mount {
     }
 
     /// Reclaims each file lock, or marks it as lost. If this is cancelled, the next session tries again.
-    pub(super) async fn take_back_files(&self, session: &Session) {
-        while self.try_take_back(session).await.is_err() {
+    pub(super) async fn reclaim_files(&self, session: &Session) {
+        while self.try_reclaim_files(session).await.is_err() {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
         *self.suspended.lock() = None;
     }
 
     /// Marks all file locks as lost, because no session will reclaim them.
-    pub(super) fn give_up_locks(&self, ended: &Session) {
+    pub(super) fn mark_locks_lost(&self, ended: &Session) {
         let locked = self.lock_owners.lock().files();
         for ino in locked {
             ended.end_file_locks(ino, None);
@@ -92,7 +92,7 @@ impl Mount {
     }
 
     /// Makes one attempt at the three steps in the module documentation. The caller can retry after an error.
-    async fn try_take_back(&self, session: &Session) -> Result<(), Errno> {
+    async fn try_reclaim_files(&self, session: &Session) -> Result<(), Errno> {
         let Some(Suspended { files, unconfirmed, refused, losses }) = self.suspended.lock().clone() else {
             return Ok(());
         };
@@ -112,7 +112,7 @@ impl Mount {
         let mut conflicts = Vec::new();
         let mut last = 0;
         for (ino, (last_change, was_cached)) in files {
-            let is_intact = self.take_back_file(session, ino, last_change, was_cached, has_lost_changes).await?;
+            let is_intact = self.reclaim_file(session, ino, last_change, was_cached, has_lost_changes).await?;
             if !is_intact || refused.contains(&ino) {
                 conflicts.push(ino);
             }
@@ -132,7 +132,7 @@ impl Mount {
     ///
     /// `last_change` and `was_cached` describe the file when the old session ended. `has_lost_changes` says whether the
     /// mount has lost a change to any file since then.
-    async fn take_back_file(
+    async fn reclaim_file(
         &self,
         session: &Session,
         ino: Ino,
@@ -145,14 +145,14 @@ impl Mount {
         let (owners, has_writer) = self.lock_owners.lock().of(ino);
 
         // A file that was not cached may have changed during the session, which only matters for its pages.
-        let has_conflicting_change = changed != last_change && (was_cached || self.pages.has(ino));
+        let has_conflicting_change = changed != last_change && (was_cached || self.pages.may_have_pages(ino));
         // Releasing a write lock confirms all changes made under it, including those to other files.
         let would_confirm_loss = has_lost_changes && has_writer;
 
         // Reclaiming counts as using the file, which can stop another mount's replay, so only do it for a lock that is
         // still listed.
         let is_listed = owners.iter().any(|owner| found.ranges.lists(*owner));
-        let has_all_locks = if is_listed { session.take_back(ino, changed).await? } else { owners.is_empty() };
+        let has_all_locks = if is_listed { session.reclaim_locks(ino, changed).await? } else { owners.is_empty() };
         Ok(has_all_locks && !has_conflicting_change && !would_confirm_loss)
     }
 }
@@ -166,7 +166,7 @@ impl Session {
 
     /// Transfers a file's listed locks to this session. Returns `false` if a lock is missing, or if the file has
     /// changed since it was inspected.
-    async fn take_back(&self, ino: Ino, changed: Option<Time>) -> Result<bool, Errno> {
+    async fn reclaim_locks(&self, ino: Ino, changed: Option<Time>) -> Result<bool, Errno> {
         let held = match self.hold(ino, Mode::Exclusive).await {
             Err(Errno::STALE) => return Ok(false),
             held => held?,

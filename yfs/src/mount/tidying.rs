@@ -26,23 +26,23 @@ use crate::model::limits::{BLOCK_BYTES, EXTENT_MAX_BLOCKS, EXTENT_MIN_BLOCKS};
 use crate::model::service::{Ask, StoreAnswer};
 
 /// A file is tidied once it has been unchanged for this long.
-const QUIET: Duration = Duration::from_secs(2);
+const QUIET_PERIOD: Duration = Duration::from_secs(2);
 /// If a file keeps changing, each changed window is tidied after this long.
 const WAIT_MAX: Duration = Duration::from_secs(300);
 /// A window is tidied sooner once its small writes add up to this many bytes, three quarters of a window, so that
 /// rewriting it costs little more than those writes did.
 const WRITTEN_MAX_BYTES: usize = 768 << 10;
 /// Number of windows to tidy concurrently, since each waits for the store and the bucket.
-const AT_ONCE: usize = 8;
+const CONCURRENT_WINDOWS: usize = 8;
 /// How long to sleep when no file is due.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The windows that may waste space, by file.
 #[derive(Debug, Default)]
-pub(super) struct Untidy(Mutex<BTreeMap<Ino, Noted>>);
+pub(super) struct Untidy(Mutex<BTreeMap<Ino, UntidyFile>>);
 
 #[derive(Debug)]
-struct Noted {
+struct UntidyFile {
     windows: BTreeMap<u32, Window>,
     /// The last window that was tidied. We resume after it, so that every window gets its turn.
     tidied: u32,
@@ -56,10 +56,10 @@ struct Window {
     written_bytes: usize,
 }
 
-impl Noted {
+impl UntidyFile {
     /// The numbers of the windows that are due, starting after the last one that was tidied.
     fn due_windows(&self, now: Instant, is_urgent: bool) -> impl Iterator<Item = u32> {
-        let are_all_due = is_urgent || now - self.last_change >= QUIET;
+        let are_all_due = is_urgent || now - self.last_change >= QUIET_PERIOD;
         let in_turn = self.windows.range(self.tidied + 1..).chain(self.windows.range(..=self.tidied));
         in_turn.filter(move |(_, window)| are_all_due || window.is_overdue(now)).map(|(number, _)| *number)
     }
@@ -84,7 +84,7 @@ impl Untidy {
     fn add(&self, ino: Ino, window: u32, written_bytes: Option<usize>) {
         let mut files = self.0.lock();
         let now = Instant::now();
-        let noted = files.entry(ino).or_insert(Noted { windows: BTreeMap::new(), tidied: 0, last_change: now });
+        let noted = files.entry(ino).or_insert(UntidyFile { windows: BTreeMap::new(), tidied: 0, last_change: now });
         let window = noted.windows.entry(window).or_insert(Window { first_change: now, written_bytes: 0 });
         if let Some(bytes) = written_bytes {
             window.written_bytes += bytes;
@@ -132,14 +132,14 @@ impl Session {
     }
 
     /// Tidies files in the background, using at most half of the time.
-    pub(super) async fn keep_tidy(&self) -> ! {
+    pub(super) async fn tidy_in_background(&self) -> ! {
         let mut last = Ino::ROOT;
         loop {
             let began = Instant::now();
             match self.tidy_some(last, false).await {
                 Some(ino) => {
                     last = ino;
-                    sleep(began.elapsed().min(QUIET)).await;
+                    sleep(began.elapsed().min(QUIET_PERIOD)).await;
                 }
                 None => sleep(POLL_INTERVAL).await,
             }
@@ -155,11 +155,11 @@ impl Session {
     /// Tidies the next windows that are due, and returns the last file among them.
     async fn tidy_some(&self, after: Ino, is_urgent: bool) -> Option<Ino> {
         // Applications will have to wait behind the new extents.
-        self.log.room_for_note().await.ok()?;
-        let count = if self.store.link.is_recent() { 1 } else { AT_ONCE };
+        self.log.wait_for_record_room().await.ok()?;
+        let count = if self.store.link.is_recent() { 1 } else { CONCURRENT_WINDOWS };
         let due = self.can_move().then(|| self.untidy.take(after, is_urgent, count))?;
         join_all(due.iter().map(|(ino, window)| self.tidy(*ino, *window))).await;
-        self.clean_blocks();
+        self.evict_blocks();
         due.last().map(|(ino, _)| *ino)
     }
 
@@ -207,7 +207,7 @@ impl Session {
         }
         let Some(held) = self.hold_cached(ino, Mode::Exclusive).filter(|held| held.check().is_ok()) else { return };
         let first = block_of(held.cache().inode.size) / EXTENT_MAX_BLOCKS * EXTENT_MAX_BLOCKS;
-        let mut extents = held.cache().blocks.to_move(first, EXTENT_MAX_BLOCKS);
+        let mut extents = held.cache().blocks.blocks_to_move(first, EXTENT_MAX_BLOCKS);
         extents.retain(|(_, data)| data.len() >= EXTENT_MIN_BLOCKS as usize * BLOCK_BYTES);
         self.write_extents(&held, extents);
     }

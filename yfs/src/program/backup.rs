@@ -44,13 +44,13 @@ use crate::store::extents::{self, ExtentDir};
 use crate::store::state::checkpoints::Saved;
 
 /// Name of the file that holds the id. It is locked while a command is using the directory.
-const ID: &str = "file-system";
+const ID_FILE: &str = "file-system";
 /// Name of the database file until the backup is complete.
-const UNFINISHED: &str = "state.new";
+const UNFINISHED_DATABASE: &str = "state.new";
 /// Number of extents to copy concurrently.
-const AT_ONCE: usize = 8;
+const CONCURRENT_COPIES: usize = 8;
 /// Interval between the requests that keep the reader alive.
-const ALIVE_INTERVAL: Duration = Duration::from_secs(5);
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay before retrying a read of an extent.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -83,7 +83,7 @@ fn verify(dir: &Path) -> Result<Outcome, String> {
 
 /// Prevents other commands from changing a complete backup.
 pub(super) fn lock_to_read(dir: &Path) -> Result<File, &'static str> {
-    let lock = match File::open(dir.join(ID)) {
+    let lock = match File::open(dir.join(ID_FILE)) {
         Ok(lock) if dir.join(FILE).exists() => lock,
         _ => return Err("no complete backup found; specify the directory of a completed 'yfs backup'"),
     };
@@ -101,7 +101,8 @@ async fn back_up(flags: &BackupFlags) -> Result<Outcome, String> {
         copies.wait_for_details(&store).await?.id.ok_or("the store uses an older format; run 'yfs upgrade' first")?;
     copies.use_bucket(flags.credentials.read()?.as_ref())?;
     copies.check_bucket().await?;
-    let (_lock, earlier) = claim(dir, id).map_err(|error| format!("cannot back up to {}: {error}", dir.display()))?;
+    let (_lock, earlier) =
+        lock_backup_dir(dir, id).map_err(|error| format!("cannot back up to {}: {error}", dir.display()))?;
     let reader = store.read_state(Extents::Pinned).await.map_err(|error| error.to_string())?;
     let saved = save(dir, earlier, &reader, &copies, &store).await;
     reader.end().await;
@@ -112,14 +113,14 @@ async fn back_up(flags: &BackupFlags) -> Result<Outcome, String> {
 ///
 /// Returns the locked file, and the previous backup if there is one. Fails if the directory is in use, contains
 /// unrelated files, or belongs to another file system.
-fn claim(dir: &Path, id: u128) -> io::Result<(File, Option<Contents>)> {
+fn lock_backup_dir(dir: &Path, id: u128) -> io::Result<(File, Option<Contents>)> {
     daemon::files::create_dir(dir, 0o700)?;
-    if !fs::exists(dir.join(ID))? && fs::read_dir(dir)?.flatten().any(|entry| entry.file_name() != "lost+found") {
+    if !fs::exists(dir.join(ID_FILE))? && fs::read_dir(dir)?.flatten().any(|entry| entry.file_name() != "lost+found") {
         return Err(io::Error::other(
             "the directory is not empty and contains no backup; use a new or empty directory",
         ));
     }
-    let mut file = File::options().read(true).append(true).create(true).open(dir.join(ID))?;
+    let mut file = File::options().read(true).append(true).create(true).open(dir.join(ID_FILE))?;
     file.try_lock()
         .map_err(|_| io::Error::other("another backup or a restore is using this directory; wait for it to finish"))?;
 
@@ -165,7 +166,7 @@ async fn save(
 ) -> Result<Outcome, String> {
     let in_dir = |error: io::Error| format!("cannot back up to {}: {error}", dir.display());
     let extents = Arc::new(ExtentDir::open(&dir.join(extents::DIRECTORY)).map_err(in_dir)?);
-    let path = dir.join(UNFINISHED);
+    let path = dir.join(UNFINISHED_DATABASE);
     let mut database = Database::create(&path).map_err(in_dir)?;
     let mut progress = Progress::new("bytes of metadata and small files copied", None);
     reader.copy_to(&database, |bytes| progress.add(bytes)).await?;
@@ -192,7 +193,7 @@ async fn save(
         );
     }
 
-    let problems = [contents.name_files(&lost).map_err(in_dir)?, contents.problems.clone()].concat();
+    let problems = [contents.describe_affected_files(&lost).map_err(in_dir)?, contents.problems.clone()].concat();
     let files = counted(saved.totals.inodes, "file");
     let all = counted(contents.extents.len(), "extent");
     let mut summary = format!("saved {files} to {}; copied {copied} of {all}", dir.display());
@@ -203,7 +204,7 @@ async fn save(
         && has_new_damage(&contents, &lost, earlier)
     {
         let kept = dir.join(format!("before-{}", saved.op));
-        keep(dir, &kept, &extents.present()).map_err(in_dir)?;
+        preserve_backup(dir, &kept, &extents.present()).map_err(in_dir)?;
         summary += &format!(", so the previous backup was kept in {}", kept.display());
     }
 
@@ -220,7 +221,7 @@ async fn save(
 /// Keeps a reader alive, because the member would close an idle reader and could then delete its extents.
 async fn keep_alive(reader: &Reader) -> ! {
     loop {
-        sleep(ALIVE_INTERVAL).await;
+        sleep(KEEP_ALIVE_INTERVAL).await;
         drop(reader.next_page().await);
     }
 }
@@ -261,7 +262,8 @@ async fn copy_extents(
 ) -> Result<(usize, Vec<ExtentId>), String> {
     let copy = |extent| copy_extent(contents, dir, copies, extent);
     let mut progress = Progress::new("extents saved", Some(contents.extents.len() as u64));
-    let mut results = futures::stream::iter(contents.extents.keys().copied()).map(copy).buffer_unordered(AT_ONCE);
+    let mut results =
+        futures::stream::iter(contents.extents.keys().copied()).map(copy).buffer_unordered(CONCURRENT_COPIES);
     let mut copied = 0;
     let mut lost = Vec::new();
     while let Some((is_new, missing)) = results.try_next().await? {
@@ -284,7 +286,7 @@ async fn copy_extent(
     let own = Arc::clone(contents);
     let dir = Arc::clone(dir);
     let mut blocks = spawn_blocking(move || own.blocks(extent)).await.map_err(|bug| bug.to_string())?;
-    let wanted = contents.lacking(extent, &blocks);
+    let wanted = contents.missing_blocks(extent, &blocks);
     if wanted.is_empty() {
         return Ok((false, None));
     }
@@ -296,7 +298,7 @@ async fn copy_extent(
     };
     blocks.extend(fetched);
 
-    let lacking = contents.lacking(extent, &blocks);
+    let lacking = contents.missing_blocks(extent, &blocks);
     let has_new_blocks = lacking != wanted;
     if has_new_blocks {
         let put = blocking(move || dir.put_blocks(extent, &blocks)).await;
@@ -346,7 +348,7 @@ async fn read(copies: &Copies, extent: ExtentId) -> Result<Option<Bytes>, String
 }
 
 /// Preserves the current files of `dir` as a backup in `kept`, using hard links if possible.
-fn keep(dir: &Path, kept: &Path, extents: &[ExtentId]) -> io::Result<()> {
+fn preserve_backup(dir: &Path, kept: &Path, extents: &[ExtentId]) -> io::Result<()> {
     let link = |name: &Path| {
         let from = dir.join(name);
         let to = kept.join(name);
@@ -356,7 +358,7 @@ fn keep(dir: &Path, kept: &Path, extents: &[ExtentId]) -> io::Result<()> {
     fs::create_dir(kept).and_then(|()| fs::create_dir(kept.join(extents_dir)))?;
     extents.iter().try_for_each(|extent| link(&extents_dir.join(extents::name(*extent))))?;
     File::open(kept.join(extents_dir))?.sync_all()?;
-    daemon::files::create(&kept.join(ID), &fs::read(dir.join(ID))?, 0o600)?;
+    daemon::files::create(&kept.join(ID_FILE), &fs::read(dir.join(ID_FILE))?, 0o600)?;
     link(Path::new(FILE))?;
     [kept, dir].into_iter().try_for_each(|dir| File::open(dir)?.sync_all())
 }

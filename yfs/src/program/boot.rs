@@ -17,7 +17,7 @@ use crate::mount::keeper::{Mount, MountSettings, OpenError};
 /// How long to wait for the lock servers and the store, unless `--at-boot` is set.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay between attempts.
-const START_PAUSE: Duration = Duration::from_millis(200);
+const START_RETRY_DELAY: Duration = Duration::from_millis(200);
 /// An attempt that takes longer than this is reported before its result is known.
 const SLOW_ATTEMPT: Duration = Duration::from_secs(3);
 /// Maximum number of reasons for waiting to report. Each is reported once.
@@ -67,7 +67,7 @@ pub(super) async fn start(
             Err(error) if !flags.at_boot && began.elapsed() >= START_TIMEOUT => return Err(error.to_string()),
             Err(error) => report(error.to_string()),
         }
-        sleep(START_PAUSE).await;
+        sleep(START_RETRY_DELAY).await;
     }
 }
 

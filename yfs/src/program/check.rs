@@ -24,11 +24,11 @@ use crate::model::inode::Ino;
 use crate::model::limits::{OPERATION_TIMEOUT, VERIFIED_MAX};
 use crate::model::service::Marker;
 use crate::plural::counted;
-use crate::store::sole_writer::{SHARED, shared_line};
+use crate::store::sole_writer::{SHARED_OBJECT, shared_directory_message};
 use crate::store::state::check::{Checker, PROBLEMS_MAX};
 
 /// Maximum number of extents in one query to the primary.
-const ASKED_MAX: usize = 10_000;
+const EXTENTS_PER_QUERY_MAX: usize = 10_000;
 
 pub(super) async fn run(flags: CheckFlags) -> ExitCode {
     let mut skipped = BTreeSet::new();
@@ -144,8 +144,8 @@ async fn check_objects(
     extents: &[(ExtentId, Ino)],
 ) -> Result<Vec<String>, String> {
     bucket.check().await?;
-    if bucket.read_note(SHARED).await?.is_some() {
-        PROGRAM.warn(&shared_line(bucket));
+    if bucket.read_small_object(SHARED_OBJECT).await?.is_some() {
+        PROGRAM.warn(&shared_directory_message(bucket));
     }
     let mut problems = Vec::new();
     let mut progress = Progress::new("objects checked", Some(extents.len() as u64));
@@ -193,7 +193,7 @@ async fn check_databases(copies: &Copies, tls: Option<&Tls>, skipped: &mut BTree
 /// Returns those of the given extents that the primary no longer needs.
 pub(super) async fn unneeded(store: &StoreClient, extents: &[ExtentId]) -> Result<Vec<ExtentId>, String> {
     let mut unneeded = Vec::new();
-    for some in extents.chunks(ASKED_MAX) {
+    for some in extents.chunks(EXTENTS_PER_QUERY_MAX) {
         // This command locates the primary. A backup member would answer from an older state.
         store.execute(&Command::NOTHING).await.map_err(|error| error.to_string())?;
         unneeded.extend(store.unneeded(some).await.map_err(|error| error.to_string())?);

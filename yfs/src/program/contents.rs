@@ -87,13 +87,13 @@ impl Contents {
     }
 
     /// The blocks of an extent that its file uses, but that are missing from `blocks`.
-    pub(super) fn lacking(&self, extent: ExtentId, blocks: &Blocks) -> Vec<u32> {
+    pub(super) fn missing_blocks(&self, extent: ExtentId, blocks: &Blocks) -> Vec<u32> {
         let used = self.extents.get(&extent).map_or(0, |(_, used)| *used);
         (0..EXTENT_MAX_BLOCKS).filter(|number| used >> number & 1 == 1 && !blocks.contains_key(number)).collect()
     }
 
     /// Returns one line for each file that uses one of these extents.
-    pub(super) fn name_files(&self, lost: &[ExtentId]) -> io::Result<Vec<String>> {
+    pub(super) fn describe_affected_files(&self, lost: &[ExtentId]) -> io::Result<Vec<String>> {
         let files: BTreeSet<Ino> = lost.iter().filter_map(|extent| Some(self.extents.get(extent)?.0)).collect();
         if files.is_empty() {
             return Ok(Vec::new());

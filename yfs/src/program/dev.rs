@@ -24,7 +24,7 @@ const LOCKS_LOG_MIB: u64 = 16;
 const STORE_LOG_MIB: u64 = 40;
 /// Maximum size of the address file in bytes. It has at most ten lines.
 const ADDRESSES_MAX_BYTES: u64 = 4096;
-const COLON: &str = "--dir must not contain a colon, because colons separate the mount points in YFS_MOUNTS";
+const COLON_ERROR: &str = "--dir must not contain a colon, because colons separate the mount points in YFS_MOUNTS";
 
 /// The servers, and the file system's location.
 struct Dev {
@@ -46,7 +46,7 @@ async fn start_and_watch(flags: &DevFlags) -> Result<ExitCode, String> {
     let mut signals = StopSignals::new()?;
     let bucket = bucket_address(flags)?;
     if flags.exec.is_some() && flags.dir.as_ref().is_some_and(|dir| dir.to_string_lossy().contains(':')) {
-        return Err(COLON.into());
+        return Err(COLON_ERROR.into());
     }
     let dir = DataDir::new(&PROGRAM, "--dir", flags.dir.as_deref())?;
     if flags.dir.is_none() {
@@ -102,7 +102,7 @@ impl Dev {
         }
         let exec = match &flags.exec {
             Some(command) => {
-                let mounts = std::env::join_paths(&self.mounts).map_err(|_| COLON)?;
+                let mounts = std::env::join_paths(&self.mounts).map_err(|_| COLON_ERROR)?;
                 let mut exec = shell(command);
                 exec.env("YFS_MOUNTS", mounts).env("YFS_STORE", &self.store).env("LOCK_ENDPOINTS", &self.locks);
                 exec.env_remove(wire::credentials::VARIABLE);

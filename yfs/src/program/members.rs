@@ -21,13 +21,13 @@ use crate::model::service::MemberChange;
 use crate::plural::counted;
 
 /// Maximum number of files to list when refusing a change.
-const NAMED_MAX: usize = 10;
+const LISTED_FILES_MAX: usize = 10;
 /// Interval between checks of the members.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between progress messages while waiting.
-const LINE_INTERVAL: Duration = Duration::from_secs(5);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// Time after which every running mount has learned a new member list. An unresponsive member delays their queries.
-const KNOWN_AFTER: Duration = REFRESH_INTERVAL.saturating_mul(3);
+const PROPAGATION_DELAY: Duration = REFRESH_INTERVAL.saturating_mul(3);
 
 pub(super) async fn run(command: MembersCommand) -> ExitCode {
     let (access, change, accepts_loss) = match command {
@@ -39,7 +39,7 @@ pub(super) async fn run(command: MembersCommand) -> ExitCode {
         }
         MembersCommand::Remove { id, loss, access } => (access, MemberChange::Remove(id), loss.accept_data_loss),
     };
-    match Box::pin(make(&access, &change, accepts_loss)).await {
+    match Box::pin(change_membership(&access, &change, accepts_loss)).await {
         Ok(report) => PROGRAM.print(&report),
         Err(line) => PROGRAM.complain(&line),
     }
@@ -47,7 +47,7 @@ pub(super) async fn run(command: MembersCommand) -> ExitCode {
 
 /// Changes the membership, and returns a message for the operator. Unless `accepts_loss` is set, this first checks that
 /// no extent would lose its last copy.
-async fn make(access: &AccessFlags, change: &MemberChange, accepts_loss: bool) -> Result<String, String> {
+async fn change_membership(access: &AccessFlags, change: &MemberChange, accepts_loss: bool) -> Result<String, String> {
     let (endpoints, tls) = access.store()?;
     let store = access.client()?;
     let copies = Copies::new(&endpoints, tls);
@@ -62,7 +62,7 @@ async fn make(access: &AccessFlags, change: &MemberChange, accepts_loss: bool) -
                 // Waiting lets the other members copy what they are missing, but only reading the copies proves them
                 // intact.
                 wait_for_others(&copies, &store, id).await?;
-                prove_other_copies(access, &copies, &store, id).await?;
+                verify_other_copies(access, &copies, &store, id).await?;
             }
             wait_for_mounts(&copies, &store).await?;
         }
@@ -77,7 +77,7 @@ async fn make(access: &AccessFlags, change: &MemberChange, accepts_loss: bool) -
                     return Err(format!("member {id} is still running; stop it before replacing it"));
                 }
                 if !accepts_loss {
-                    prove_other_copies(access, &copies, &store, id).await?;
+                    verify_other_copies(access, &copies, &store, id).await?;
                 }
             }
         }
@@ -101,7 +101,7 @@ async fn make(access: &AccessFlags, change: &MemberChange, accepts_loss: bool) -
 
 /// Fails unless, for every extent, a member other than `leaving` has read an intact copy. Extents written in the
 /// meantime need no check, because a majority of the members stores them.
-async fn prove_other_copies(
+async fn verify_other_copies(
     access: &AccessFlags,
     copies: &Copies,
     store: &StoreClient,
@@ -141,7 +141,7 @@ async fn prove_other_copies(
     }
 
     let files: BTreeSet<_> = unproven.values().collect();
-    let named: Vec<String> = files.iter().take(NAMED_MAX).map(ToString::to_string).collect();
+    let named: Vec<String> = files.iter().take(LISTED_FILES_MAX).map(ToString::to_string).collect();
     Err(format!(
         "this change would lose data, because no other running member has a copy of {} in {} (inodes: {}); \
          start all members and let them catch up, or pass --accept-data-loss to discard this data permanently",
@@ -184,7 +184,7 @@ async fn wait_for_others(copies: &Copies, store: &StoreClient, removed: u64) -> 
                 break;
             }
 
-            if said_at.elapsed() >= LINE_INTERVAL {
+            if said_at.elapsed() >= PROGRESS_INTERVAL {
                 let missing = status.missing_extents.map_or("its extents".into(), |count| counted(count, "extent"));
                 PROGRAM.warn(&format!(
                     "waiting for member {id} to copy {missing}; if this makes no progress, run 'yfs check --data'"
@@ -202,7 +202,7 @@ async fn wait_for_others(copies: &Copies, store: &StoreClient, removed: u64) -> 
 async fn wait_for_mounts(copies: &Copies, store: &StoreClient) -> Result<(), String> {
     let age = Duration::from_millis(copies.wait_for_details(store).await?.view_age_ms);
     let has_mounts = copies.refresh().await?.iter().any(|(status, _)| !status.mounts.is_empty());
-    if has_mounts && let Some(left) = KNOWN_AFTER.checked_sub(age) {
+    if has_mounts && let Some(left) = PROPAGATION_DELAY.checked_sub(age) {
         PROGRAM.warn(&format!(
             "waiting {} for the mounts to learn about the previous membership change",
             wire::readable(left)

@@ -52,7 +52,7 @@ pub fn command_line() -> ExitCode {
     match name.as_deref().and_then(Path::file_name).and_then(OsStr::to_str) {
         Some(name) if name == lock_server::PROGRAM.name => return lock_server::command_line(std::env::args_os()),
         Some(name) if umount_helper::NAMES.contains(&name) => return umount_helper::run(std::env::args_os()),
-        Some(name) if mount_helper::is_meant(name, std::env::args_os()) => {
+        Some(name) if mount_helper::is_invoked_as_helper(name, std::env::args_os()) => {
             return mount_helper::run(std::env::args_os());
         }
         _ => {}
@@ -61,7 +61,7 @@ pub fn command_line() -> ExitCode {
         Ok(flags) => flags,
         Err(exit) => return exit,
     };
-    if !PROGRAM.stay_with_parent() {
+    if !PROGRAM.exit_with_parent() {
         return ExitCode::from(EXIT_FAULT);
     }
     match flags.command {

@@ -58,7 +58,7 @@ async fn serve(flags: MountFlags) -> Result<(), String> {
     let absolute = directory
         .canonicalize()
         .map_err(|error| format!("cannot use the mount point {}: {error}", directory.display()))?;
-    let _running = umount_helper::show_running(&absolute);
+    let _running = umount_helper::lock_mount_point(&absolute);
     let uname = rustix::system::uname();
     let place = Place {
         host: uname.nodename().to_string_lossy().into_owned(),
@@ -84,7 +84,7 @@ async fn serve(flags: MountFlags) -> Result<(), String> {
         stopped = mount.stop() => stopped,
         // If the servers are unreachable, only a second signal makes the process exit.
         _ = signals.next() => {
-            mount.give_up_changes("the mount was stopped");
+            mount.report_changes_lost("the mount was stopped");
             Err("the mount was stopped before they were saved".into())
         }
     };

@@ -42,7 +42,7 @@ const OWN_OPTIONS: [&str; 12] = [
 const OPPOSITES: [(&str, &str); 5] =
     [("rw", "ro"), ("suid", "nosuid"), ("dev", "nodev"), ("exec", "noexec"), ("async", "sync")];
 /// Options that mount(8) handles itself, and options that describe what yfs always does.
-const SATISFIED: &str = "_netdev allow_other atime auto comment default_permissions defaults diratime group helper \
+const NO_OP_OPTIONS: &str = "_netdev allow_other atime auto comment default_permissions defaults diratime group helper \
     lazytime loud noatime noauto nodiratime nofail nogroup noiversion nolazytime nomand noowner norelatime \
     nostrictatime nouser nousers owner relatime silent symfollow uhelper user users";
 /// How many bytes of the log, which can be huge, are searched for a failed mount's error.
@@ -77,7 +77,7 @@ struct CommandLine<'a> {
 
 /// Whether the binary was invoked as this helper. For the `fuse.yfs` type, `mount.fuse` runs `yfs SOURCE DIR -o
 /// OPTIONS`.
-pub(super) fn is_meant(name: &str, arguments: impl Iterator<Item = OsString>) -> bool {
+pub(super) fn is_invoked_as_helper(name: &str, arguments: impl Iterator<Item = OsString>) -> bool {
     let is_source =
         |source: &OsString| source.to_str().is_some_and(|text| text.contains('/') && !text.starts_with('-'));
     NAMES.contains(&name)
@@ -237,11 +237,11 @@ fn translate_options(options: &[&str], ignores_unknown: bool) -> Result<(Vec<Str
     Ok((flags, log))
 }
 
-/// Whether an option is empty, is in [`SATISFIED`], or is meant for another tool, such as `x-systemd.automount`.
+/// Whether an option is empty, is in [`NO_OP_OPTIONS`], or is meant for another tool, such as `x-systemd.automount`.
 fn needs_no_action(option: &str) -> bool {
     let (name, _) = option.split_once('=').unwrap_or((option, ""));
     let is_for_other_program = name.starts_with("x-") || name.starts_with("X-");
-    option.is_empty() || is_for_other_program || SATISFIED.split(' ').any(|known| known == name)
+    option.is_empty() || is_for_other_program || NO_OP_OPTIONS.split(' ').any(|known| known == name)
 }
 
 #[cfg(test)]
@@ -249,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn arguments_of_mount_become_those_of_yfs() {
+    fn mount_arguments_are_translated_to_yfs_flags() {
         let line = "mount.yfs a:1,b:1/a:2,b:2 /tmp -s -o ro,nodev,_netdev,lease=5,log=/x,noexec,typo,dev -t yfs";
         let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
         let Request { arguments: translated, dir, log, .. } = translate(&arguments).expect("right");
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn an_option_without_effect_is_refused() {
+    fn an_option_that_would_have_no_effect_is_rejected() {
         for (options, expected) in [
             ("remount,ro", Some("unmount it")),
             ("tls_cert=/x", Some("unknown option 'tls_cert=/x'")),

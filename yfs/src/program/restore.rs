@@ -62,7 +62,7 @@ fn restore(backup: &Path, settings: &NodeSettings) -> Result<Outcome, Box<dyn Er
     fs::remove_dir_all(&work)
         .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })?;
     daemon::files::create_dir(&work, 0o700)?;
-    let made = make(backup, &work, settings).and_then(|outcome| {
+    let made = create_data_dir(backup, &work, settings).and_then(|outcome| {
         let problem = |error| {
             format!(
                 "cannot create {}: {error}; if this is a mount point, set --data-dir to a directory inside it",
@@ -79,7 +79,7 @@ fn restore(backup: &Path, settings: &NodeSettings) -> Result<Outcome, Box<dyn Er
 
 /// Creates the `member` data directory in `work`, with the backup's database and extents. The outcome lists the files
 /// that are lost or damaged. Fails if no file can be read.
-fn make(backup: &Path, work: &Path, settings: &NodeSettings) -> Result<Outcome, Box<dyn Error>> {
+fn create_data_dir(backup: &Path, work: &Path, settings: &NodeSettings) -> Result<Outcome, Box<dyn Error>> {
     let from = backup.join(FILE);
     let to = work.join(FILE);
     let contents = Contents::read(&from)?;
@@ -117,7 +117,7 @@ fn make(backup: &Path, work: &Path, settings: &NodeSettings) -> Result<Outcome, 
     fs::rename(to, member.join(FILE))?;
     File::open(&member)?.sync_all()?;
 
-    let problems = [problems, contents.name_files(&lost)?, contents.problems].concat();
+    let problems = [problems, contents.describe_affected_files(&lost)?, contents.problems].concat();
     let summary = format!(
         "restored {} into {}{}; start member {}, then add the other members with 'yfs members add'",
         counted(saved.totals.inodes, "file"),
@@ -139,7 +139,7 @@ fn copy_extents(
     let mut lost = Vec::new();
     for extent in image.extents() {
         let mut blocks = contents.blocks(extent);
-        if contents.lacking(extent, &blocks).is_empty() {
+        if contents.missing_blocks(extent, &blocks).is_empty() {
             // Fill missing blocks that no file uses with zeros, because members only copy undamaged extents.
             let last = blocks.last_key_value().map_or(0, |(last, _)| *last);
             for number in 0..last {

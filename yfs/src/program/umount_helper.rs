@@ -21,11 +21,11 @@ use crate::model::limits::OPERATION_TIMEOUT;
 /// The names under which umount(8) runs this binary.
 pub(super) const NAMES: [&str; 2] = ["umount.yfs", "umount.fuse.yfs"];
 /// Where umount(8) looks for the helper.
-const INSTALLED: &str = "/sbin/umount.yfs";
+const HELPER_PATH: &str = "/sbin/umount.yfs";
 /// How long to wait for the mount process to exit. It keeps running if the file system has another mount point.
-const END_TIMEOUT: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval between checks of whether it has exited.
-const END_PAUSE: Duration = Duration::from_millis(20);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A sync that fails within this time indicates lost changes rather than an outage. The exact value is arbitrary, but
 /// it must be well below [`OPERATION_TIMEOUT`].
 const LOSS_REPORTED_WITHIN: Duration = Duration::from_secs(10);
@@ -41,7 +41,7 @@ pub(super) fn run(arguments: impl Iterator<Item = OsString>) -> ExitCode {
 /// Makes umount(8) use this helper for a mount, if the helper is installed. Without an entry in mount(8)'s table,
 /// umount(8) only looks for the generic `fuse` helper.
 pub(super) fn register(source: &str, dir: &Path) -> Result<(), String> {
-    if !Path::new(INSTALLED).exists() {
+    if !Path::new(HELPER_PATH).exists() {
         return Ok(());
     }
     let mut mount = Command::new("mount");
@@ -59,17 +59,17 @@ pub(super) fn register(source: &str, dir: &Path) -> Result<(), String> {
 }
 
 /// Locks the local directory before it is mounted over. The mount holds the lock until it has ended its session.
-pub(super) fn show_running(dir: &Path) -> Option<OwnedFd> {
+pub(super) fn lock_mount_point(dir: &Path) -> Option<OwnedFd> {
     open_local(dir).filter(|local| flock(local, FlockOperation::NonBlockingLockShared).is_ok())
 }
 
 /// During a shutdown, this host's servers stop next. A session that has not ended by then keeps its locks for a whole
 /// lease.
-fn wait_for_end(dir: &Path) {
+fn wait_for_exit(dir: &Path) {
     let (Some(local), began) = (open_local(dir), Instant::now()) else { return };
-    while flock(&local, FlockOperation::NonBlockingLockExclusive) == Err(Errno::AGAIN) && began.elapsed() < END_TIMEOUT
+    while flock(&local, FlockOperation::NonBlockingLockExclusive) == Err(Errno::AGAIN) && began.elapsed() < EXIT_TIMEOUT
     {
-        std::thread::sleep(END_PAUSE);
+        std::thread::sleep(EXIT_POLL_INTERVAL);
     }
 }
 
@@ -115,7 +115,7 @@ fn unmount(arguments: &[OsString]) -> Result<ExitCode, String> {
     let reports_loss = stored == Err(Errno::IO) && began.elapsed() < LOSS_REPORTED_WITHIN;
     let can_end = stored.is_ok() || reports_loss;
     if can_end && status.success() && !is_lazy {
-        wait_for_end(dir);
+        wait_for_exit(dir);
     }
 
     match stored {

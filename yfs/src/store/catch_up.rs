@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use wire::{Endpoint, Tls};
 
 use super::database::{self, Database};
-use super::disk::{COPY, Files, Opened};
+use super::disk::{COPY_FILE, Files, Opened};
 use super::readers::READER_IDLE_MAX;
 use crate::client::member::Member;
 use crate::client::reader::Reader;
@@ -61,7 +61,7 @@ impl CatchUp {
             for source in self.sources() {
                 let copied = self.copy_from(&source, marker).await;
                 drop(self.files.set_copy(None));
-                if let Err(error) = database::remove(&self.files.path(COPY)) {
+                if let Err(error) = database::remove(&self.files.path(COPY_FILE)) {
                     tracing::warn!(%error, "cannot remove a temporary copy of the database; check the disk");
                 }
                 is_copied = copied
@@ -103,7 +103,7 @@ impl CatchUp {
     /// Copies rounds into a new database and offers it to the replica, until the replica no longer needs a copy. Fails
     /// if the copy goes unused and the source has no newer state.
     async fn copy_rounds(&self, reader: &Reader) -> Result<(), String> {
-        let path = self.files.path(COPY);
+        let path = self.files.path(COPY_FILE);
         let problem = |error| format!("cannot write {}: {error}", path.display());
         let database = Database::create(&path).map_err(problem)?;
         let mut last_long_round = Duration::MAX;

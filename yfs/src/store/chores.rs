@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const CHECKPOINT_INTERVALS: u64 = 5;
 
 /// Writes checkpoints, and closes abandoned readers.
-pub(super) async fn tend(handle: Handle, readers: Arc<Readers>) {
+pub(super) async fn run_member_housekeeping(handle: Handle, readers: Arc<Readers>) {
     for round in 1..=u64::MAX {
         sleep(INTERVAL).await;
         readers.expire();
@@ -28,7 +28,7 @@ pub(super) async fn tend(handle: Handle, readers: Arc<Readers>) {
 }
 
 /// Submits housekeeping commands while this member is the primary.
-pub(super) async fn lead(handle: Handle, readers: Arc<Readers>) {
+pub(super) async fn run_primary_housekeeping(handle: Handle, readers: Arc<Readers>) {
     loop {
         let head = if handle.status().is_primary {
             handle.visit(|store: &mut Store| store.head().clone()).await
@@ -36,7 +36,7 @@ pub(super) async fn lead(handle: Handle, readers: Arc<Readers>) {
             None
         };
         // Read the view after the state, so that it lists any member that has just registered its directory.
-        let due = head.zip(handle.status().view.as_ref()).and_then(|(head, view)| due(&head, view, &readers));
+        let due = head.zip(handle.status().view.as_ref()).and_then(|(head, view)| due_command(&head, view, &readers));
         match due {
             Some(command) if submit(&handle, &command).await.is_ok() => {}
             _ => sleep(INTERVAL).await,
@@ -44,7 +44,7 @@ pub(super) async fn lead(handle: Handle, readers: Arc<Readers>) {
     }
 }
 
-fn due(head: &Head, view: &View, readers: &Readers) -> Option<Command> {
+fn due_command(head: &Head, view: &View, readers: &Readers) -> Option<Command> {
     let upgraded = head.upgraded.as_ref()?;
     let removed = head.copies.keys().find(|member| view.slot(MemberId(**member)).is_none());
     // The backup has finished, has died, or was reading from an earlier primary.

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use rsm::{Handle, Kind, View};
 use wire::{Endpoint, Tls};
 
-use super::deletions::{ASKED_MAX, Deletions};
+use super::deletions::{Deletions, EXTENTS_PER_QUERY_MAX};
 use super::extents::ExtentDir;
 use super::state::image::Image;
 use super::state::machine::{Head, Store};
@@ -135,7 +135,7 @@ impl Copier {
         }
 
         *self.missing.lock() = Some(0);
-        for some in self.dir.present().chunks(ASKED_MAX) {
+        for some in self.dir.present().chunks(EXTENTS_PER_QUERY_MAX) {
             let began = Instant::now();
             let Ok(unused) = self.primary.unneeded(some).await else { return false };
             *pause += began.elapsed().min(INTERVAL) * PAUSE_FACTOR;

@@ -39,17 +39,17 @@ pub(crate) struct Checkpoint {
 
 impl Database {
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
-        Database::on(VerifiedFile::open(File::options().read(true).write(true).open(path)?)?, path)
+        Database::from_pages(VerifiedFile::open(File::options().read(true).write(true).open(path)?)?, path)
     }
 
     /// Creates an empty database, replacing any existing file, which must not be in use.
     pub(crate) fn create(path: &Path) -> io::Result<Self> {
         remove(path)?;
         daemon::files::create(path, &[], 0o600)?;
-        Database::on(VerifiedFile::new(File::options().read(true).write(true).open(path)?), path)
+        Database::from_pages(VerifiedFile::new(File::options().read(true).write(true).open(path)?), path)
     }
 
-    fn on(pages: Arc<VerifiedFile>, path: &Path) -> io::Result<Self> {
+    fn from_pages(pages: Arc<VerifiedFile>, path: &Path) -> io::Result<Self> {
         let file = Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(pages.backend()?);
         Ok(Database { file: Arc::new(file.map_err(io::Error::other)?), pages, path: path.to_owned() })
     }
@@ -96,7 +96,7 @@ impl Checkpoint {
     }
 
     fn fail(&self, problem: impl Display) -> ! {
-        stop(&unreadable(&self.database.path, problem))
+        crash_process(&unreadable(&self.database.path, problem))
     }
 }
 
@@ -179,7 +179,7 @@ pub(super) fn unreadable(path: &Path, problem: impl Display) -> String {
 }
 
 /// Terminates the process as if it had crashed, because its database has failed (Y10).
-pub(super) fn stop(line: &str) -> ! {
+pub(super) fn crash_process(line: &str) -> ! {
     if cfg!(test) {
         panic!("{line}");
     }

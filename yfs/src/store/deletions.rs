@@ -20,11 +20,11 @@ use crate::model::change::ExtentId;
 /// How long an unused extent is kept. In the meantime, members compare their states, and any that differs stops.
 const DELAY: Duration = Duration::from_secs(10);
 /// Number of replicas that must agree.
-const VOTES: usize = 2;
+const REQUIRED_VOTES: usize = 2;
 /// Timeout for another member's response.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of extents in one query.
-pub(super) const ASKED_MAX: usize = 10_000;
+pub(super) const EXTENTS_PER_QUERY_MAX: usize = 10_000;
 
 /// The extents that are waiting to be deleted.
 pub(super) struct Deletions {
@@ -56,7 +56,7 @@ impl Deletions {
         let Some(view) = self.handle.status().view.clone() else { return Vec::new() };
         let due: Vec<_> = self.waiting.extract_if(.., |_, since| since.elapsed() >= DELAY).map(|(it, _)| it).collect();
         let mut agreed = Vec::new();
-        for some in due.chunks(ASKED_MAX) {
+        for some in due.chunks(EXTENTS_PER_QUERY_MAX) {
             let (yes, no) = self.vote(&view, some).await;
             agreed.extend(yes);
             self.propose(no);
@@ -71,7 +71,7 @@ impl Deletions {
         // A learner is a new member that has not caught up, so it does not raise the number of votes needed. Its vote
         // still counts, because an extent that is unneeded in an older state is never needed again.
         let full_replicas = replicas.iter().filter(|slot| slot.state != SlotState::Learner).count();
-        let needed = full_replicas.clamp(1, VOTES);
+        let needed = full_replicas.clamp(1, REQUIRED_VOTES);
 
         let mut votes: BTreeMap<ExtentId, usize> = extents.iter().map(|extent| (*extent, 0)).collect();
         for slot in replicas {

@@ -15,29 +15,29 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 
-use super::database::{self, Checkpoint, Database, FILE, stop, unreadable};
+use super::database::{self, Checkpoint, Database, FILE, crash_process, unreadable};
 use super::state::checkpoints::{Disk, Saved};
 use super::state::keys;
 use super::state::rows::{Base, Changes, Order};
 use crate::model::service::Marker;
 
 /// The database's name during its first checkpoint, and while it is being compacted.
-const FIRST: &str = "state.first";
+const FIRST_CHECKPOINT_FILE: &str = "state.first";
 /// Name of a copy of another member's database.
-pub(super) const COPY: &str = "state.copy";
+pub(super) const COPY_FILE: &str = "state.copy";
 
 /// Interval between checks for a copy.
-const COPY_PAUSE: Duration = Duration::from_millis(50);
+const COPY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How long after the last checkpoint the file releases its free space.
-const IDLE: Duration = Duration::from_secs(2);
+const TRIM_AFTER_IDLE: Duration = Duration::from_secs(2);
 /// Number of empty transactions needed for that. redb frees pages one transaction later, and shrinks the file in steps.
-const TRIMS: u32 = 12;
+const TRIM_TRANSACTIONS: u32 = 12;
 /// A mostly empty file is rewritten if its objects take up at most this many bytes. Checkpoints wait in the meantime.
 const COMPACTED_MAX_BYTES: u64 = 64 << 20;
 /// Amount of free space, in bytes, that is not worth a rewrite.
 const SLACK_BYTES: u64 = 4 << 20;
 /// Maximum number of changed keys to track for a member that is copying the database. They take up about 250 MiB.
-const FOLLOWED_KEYS_MAX: usize = 4_000_000;
+const TRACKED_KEYS_MAX: usize = 4_000_000;
 
 /// The files of a member's database.
 #[derive(Debug)]
@@ -128,10 +128,12 @@ impl Files {
         if !std::mem::replace(&mut inner.is_loaded, true) {
             let path = self.path(FILE);
             let load = || {
-                [FIRST, COPY].into_iter().try_for_each(|name| database::remove(&self.path(name)))?;
+                [FIRST_CHECKPOINT_FILE, COPY_FILE]
+                    .into_iter()
+                    .try_for_each(|name| database::remove(&self.path(name)))?;
                 fs::exists(&path)?.then(|| Opened::new(Database::open(&path)?)).transpose()
             };
-            inner.own = load().unwrap_or_else(|error| stop(&unreadable(&path, error)));
+            inner.own = load().unwrap_or_else(|error| crash_process(&unreadable(&path, error)));
         }
         inner
     }
@@ -165,7 +167,7 @@ impl Files {
             _ => None,
         };
         let Some(database) = own else {
-            let database = Database::create(&self.path(FIRST))?;
+            let database = Database::create(&self.path(FIRST_CHECKPOINT_FILE))?;
             database.write(changes)?;
             return self.install(Opened::new(database)?);
         };
@@ -180,7 +182,7 @@ impl Files {
         };
         for follower in followers.iter().filter_map(Weak::upgrade) {
             let mut follower = follower.lock();
-            *follower = follower.take().filter(|(_, keys)| keys.len() < FOLLOWED_KEYS_MAX).map(|(_, mut keys)| {
+            *follower = follower.take().filter(|(_, keys)| keys.len() < TRACKED_KEYS_MAX).map(|(_, mut keys)| {
                 keys.extend(changes.keys().cloned());
                 (Arc::clone(&checkpoint), keys)
             });
@@ -192,7 +194,7 @@ impl Files {
     fn write_all(&self, jobs: &Receiver<(Changes, bool)>, done: &Sender<Arc<Checkpoint>>) -> io::Result<()> {
         let mut is_trimmed = true;
         loop {
-            match jobs.recv_timeout(IDLE) {
+            match jobs.recv_timeout(TRIM_AFTER_IDLE) {
                 Ok((changes, is_first)) => {
                     self.inner.lock().writing_since = Some(Instant::now());
                     drop(done.send(self.write(&changes, is_first)?));
@@ -209,7 +211,7 @@ impl Files {
     /// Returns the free space at the end of the file to the file system.
     fn trim(&self) -> io::Result<()> {
         let Some(database) = self.inner.lock().own.as_ref().map(|own| own.database.clone()) else { return Ok(()) };
-        for round in 0..TRIMS {
+        for round in 0..TRIM_TRANSACTIONS {
             let before = self.size_bytes();
             database.write([])?;
             if round > 0 && self.size_bytes() >= before {
@@ -247,7 +249,7 @@ impl Files {
         let rows = own.checkpoint.range(&keys::HEAD, &keys::END, Order::Ascending);
         let rows: Vec<_> = rows.map(|(key, value)| (key, Some(value))).collect();
         let write = || {
-            let database = Database::create(&self.path(FIRST))?;
+            let database = Database::create(&self.path(FIRST_CHECKPOINT_FILE))?;
             database.write(rows.iter().map(|(key, value)| (key, value)))?;
             Opened::new(database)
         };
@@ -255,7 +257,7 @@ impl Files {
             Ok(new) => self.install(new).map(drop),
             Err(error) => {
                 tracing::warn!(%error, "cannot compact the database; continuing with the uncompacted file");
-                database::remove(&self.path(FIRST))
+                database::remove(&self.path(FIRST_CHECKPOINT_FILE))
             }
         }
     }
@@ -282,7 +284,7 @@ impl MemberDisk {
             let written =
                 std::panic::catch_unwind(write).unwrap_or_else(|_| Err(io::Error::other("the file may be damaged")));
             if let Err(error) = written {
-                stop(&format!(
+                crash_process(&format!(
                     "cannot write to the database {}: {error}; check the disk and its free space, then restart the \
                      member",
                     writer.path(FILE).display()
@@ -318,7 +320,7 @@ impl Disk for MemberDisk {
                 let installed = self.files.install(copy);
                 self.files.forget_wanted();
                 return Ok(installed.map_err(|error| {
-                    format!("cannot install the copied database {}: {error}", self.files.path(COPY).display())
+                    format!("cannot install the copied database {}: {error}", self.files.path(COPY_FILE).display())
                 })?);
             }
             drop(offered);
@@ -330,7 +332,7 @@ impl Disk for MemberDisk {
                 ));
             }
             if !self.prepare(marker) {
-                std::thread::sleep(COPY_PAUSE);
+                std::thread::sleep(COPY_POLL_INTERVAL);
             }
         }
     }
@@ -375,8 +377,8 @@ mod tests {
         store.apply(2, &keys::encode(&Command::Reap));
         store.checkpoint();
         store.finish_checkpoint(true);
-        fs::copy(files.path(FILE), files.path(COPY)).expect("copied");
-        let after_crash = Database::open(&files.path(COPY)).and_then(Opened::new).expect("opened");
+        fs::copy(files.path(FILE), files.path(COPY_FILE)).expect("copied");
+        let after_crash = Database::open(&files.path(COPY_FILE)).and_then(Opened::new).expect("opened");
         assert_eq!(
             (after_crash.marker, after_crash.checkpoint.get(&[2])),
             (Marker { id: 7, op: 2 }, Some("kept".into()))

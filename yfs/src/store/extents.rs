@@ -30,11 +30,11 @@ pub(crate) const DIRECTORY: &str = "extents";
 const CHECKSUM_BYTES: usize = 4;
 const LABEL_BYTES: usize = 16 + CHECKSUM_BYTES;
 /// The file that holds the directory's id.
-const ID: &str = "id";
+const ID_FILE: &str = "id";
 /// How much of that file is read, in bytes. An id has at most 39 digits.
 const ID_MAX_BYTES: u64 = 64;
 /// File extension for extents that are still being written.
-const UNFINISHED: &str = "new";
+const UNFINISHED_EXTENSION: &str = "new";
 
 /// No extents are stored if there are fewer than this many bytes free. Mounts stop writing long before that, unless
 /// only a minority of the members is full.
@@ -58,21 +58,22 @@ impl ExtentDir {
     pub(crate) fn open(dir: &Path) -> io::Result<Self> {
         daemon::files::create_dir(dir, 0o700)?;
         let mut bytes = Vec::new();
-        let stored = match File::open(dir.join(ID)).and_then(|file| file.take(ID_MAX_BYTES).read_to_end(&mut bytes)) {
-            Ok(_) => String::from_utf8_lossy(&bytes).trim().parse().ok(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-            Err(error) => return Err(error),
-        };
+        let stored =
+            match File::open(dir.join(ID_FILE)).and_then(|file| file.take(ID_MAX_BYTES).read_to_end(&mut bytes)) {
+                Ok(_) => String::from_utf8_lossy(&bytes).trim().parse().ok(),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+                Err(error) => return Err(error),
+            };
         // A damaged id is replaced, after which the member registers the directory again.
         let id: CopyId = stored.unwrap_or_else(rand::random);
         if stored.is_none() {
-            write_durably(dir, ID, &[id.to_string().as_bytes()])?;
+            write_durably(dir, ID_FILE, &[id.to_string().as_bytes()])?;
         }
         let mut present = BTreeSet::new();
         for entry in fs::read_dir(dir)? {
             let name = entry?.file_name();
             let name = name.to_string_lossy();
-            if name.ends_with(UNFINISHED) {
+            if name.ends_with(UNFINISHED_EXTENSION) {
                 fs::remove_file(dir.join(&*name))?;
             }
             present.extend(parse(&name));
@@ -236,7 +237,7 @@ fn parse(name: &str) -> Option<ExtentId> {
 /// Writes a file atomically, so that after a crash it exists either completely or not at all.
 fn write_durably(dir: &Path, name: &str, parts: &[&[u8]]) -> io::Result<()> {
     // Two requests may write the same extent at the same time.
-    let unfinished = dir.join(format!("{name}.{}.{UNFINISHED}", rand::random::<u64>()));
+    let unfinished = dir.join(format!("{name}.{}.{UNFINISHED_EXTENSION}", rand::random::<u64>()));
     let write = || {
         let mut file = File::create(&unfinished)?;
         parts.iter().try_for_each(|part| file.write_all(part))?;
@@ -254,7 +255,7 @@ mod tests {
     const EXTENT: ExtentId = ExtentId { mount: MountId(3), number: 7 };
 
     #[test]
-    fn an_extent_is_read_in_parts_after_a_restart_and_a_damaged_one_is_missing() {
+    fn an_extent_is_readable_in_parts_after_a_restart_and_a_damaged_one_counts_as_missing() {
         let dir = tempfile::tempdir().expect("a directory");
         let data: Vec<u8> = (0..4 * BLOCK_BYTES).map(|byte| (byte / 100) as u8).collect();
         let extents = ExtentDir::open(dir.path()).expect("created");
@@ -271,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_with_the_data_of_another_extent_is_missing_until_it_is_replaced() {
+    fn a_file_holding_another_extents_data_counts_as_missing_until_replaced() {
         let dir = tempfile::tempdir().expect("a directory");
         let extents = ExtentDir::open(dir.path()).expect("created");
         extents.put(EXTENT, &[1; BLOCK_BYTES]).expect("stored");
@@ -290,7 +291,7 @@ mod tests {
         let extents = ExtentDir::open(dir.path()).expect("created");
         extents.put(EXTENT, &vec![1; EXTENT_MAX_BLOCKS as usize * BLOCK_BYTES]).expect("stored");
         assert!(extents.verify(EXTENT));
-        for name in [ID, &name(EXTENT)] {
+        for name in [ID_FILE, &name(EXTENT)] {
             File::create(dir.path().join(name)).and_then(|file| file.set_len(1 << 40)).expect("a sparse file");
         }
         assert!(!ExtentDir::open(dir.path()).expect("opened").verify(EXTENT));
@@ -298,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn the_label_only_follows_the_format_of_older_versions_and_may_be_absent() {
+    fn the_label_is_appended_to_the_old_format_and_is_optional() {
         let dir = tempfile::tempdir().expect("a directory");
         let data = [1; BLOCK_BYTES];
         ExtentDir::open(dir.path()).and_then(|extents| extents.put(EXTENT, &data)).expect("stored");

@@ -41,6 +41,6 @@ impl OlderMounts {
     }
 
     async fn read(&self, patched: &Patched) -> Option<Bytes> {
-        Some(patched.patches.over(&self.copies.get(patched.extent, patched.index, 1).await?))
+        Some(patched.patches.apply_to(&self.copies.get(patched.extent, patched.index, 1).await?))
     }
 }

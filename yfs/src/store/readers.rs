@@ -30,13 +30,13 @@ type LastUsed = (Arc<Mutex<Reader>>, Instant);
 #[derive(Debug)]
 struct Reader {
     rows: Rows,
-    left: Left,
+    left: Remaining,
     follower: Option<Arc<Follower>>,
 }
 
 /// What is left to read in a round.
 #[derive(Debug)]
-enum Left {
+enum Remaining {
     From(Bytes),
     Keys(BTreeSet<Bytes>),
     Nothing,
@@ -47,7 +47,7 @@ impl Readers {
     /// many readers.
     pub(super) fn begin(&self, rows: Rows, follower: Option<Arc<Follower>>) -> Option<ReaderId> {
         let id = rand::random();
-        let reader = Reader { rows, left: Left::From(keys::HEAD), follower };
+        let reader = Reader { rows, left: Remaining::From(keys::HEAD), follower };
         let mut all = self.0.lock();
         (all.len() < READERS_MAX).then(|| all.insert(id, (Arc::new(Mutex::new(reader)), Instant::now()))).map(|_| id)
     }
@@ -81,35 +81,35 @@ impl Readers {
 
 impl Reader {
     fn next_page(&mut self) -> Option<Page> {
-        if let (Left::Nothing, Some(follower)) = (&self.left, &self.follower) {
+        if let (Remaining::Nothing, Some(follower)) = (&self.left, &self.follower) {
             let mut follower = follower.lock();
             let (checkpoint, changed) = follower.as_mut()?;
             self.rows = Rows::on(checkpoint.clone());
-            self.left = Left::Keys(std::mem::take(changed));
+            self.left = Remaining::Keys(std::mem::take(changed));
         }
         let page = match &mut self.left {
-            Left::From(from) => {
+            Remaining::From(from) => {
                 let rows = self.rows.range(from.clone(), keys::END, Order::Ascending);
-                let page = fill(rows.map(|(key, value)| (key, Some(value))));
+                let page = fill_page(rows.map(|(key, value)| (key, Some(value))));
                 let next = page.rows.last().map_or(keys::END, |(key, _)| keys::after(key));
                 self.rows.verify(from, &next);
                 *from = next;
                 page
             }
-            Left::Keys(keys) => {
-                fill(std::iter::from_fn(|| keys.pop_first()).map(|key| (key.clone(), self.rows.get(&key))))
+            Remaining::Keys(keys) => {
+                fill_page(std::iter::from_fn(|| keys.pop_first()).map(|key| (key.clone(), self.rows.get(&key))))
             }
-            Left::Nothing => Page { rows: Vec::new(), is_last: true },
+            Remaining::Nothing => Page { rows: Vec::new(), is_last: true },
         };
         if page.is_last {
             self.rows = Rows::default();
-            self.left = Left::Nothing;
+            self.left = Remaining::Nothing;
         }
         Some(page)
     }
 }
 
-fn fill(rows: impl Iterator<Item = (Bytes, Option<Bytes>)>) -> Page {
+fn fill_page(rows: impl Iterator<Item = (Bytes, Option<Bytes>)>) -> Page {
     let mut page = Page::default();
     let mut bytes = 0;
     for (key, value) in rows {

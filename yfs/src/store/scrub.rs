@@ -15,7 +15,7 @@ use super::state::machine::Store;
 use super::state::rows::Order;
 
 /// Delay between the member's startup and the first pass.
-const START_PAUSE: Duration = Duration::from_secs(5);
+const START_DELAY: Duration = Duration::from_secs(5);
 /// Minimum interval between the starts of two passes.
 const PASS_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// Pause after each extent, or a similar amount of rows, which limits a pass to 10 MiB/s.
@@ -25,7 +25,7 @@ const STEP_BYTES: usize = 1 << 20;
 const ROW_BYTES: usize = 200;
 
 pub(super) async fn run(handle: Handle, dir: Arc<ExtentDir>) {
-    sleep(START_PAUSE).await;
+    sleep(START_DELAY).await;
     loop {
         let began = Instant::now();
         let extents = async {

@@ -42,11 +42,11 @@ use crate::model::service::{
 use crate::program::PROGRAM;
 
 /// Commits wait while a checkpoint has been running for longer than this, so that the recent changes stay small.
-const CHECKPOINT_SLOW: Duration = Duration::from_secs(2);
+const SLOW_CHECKPOINT: Duration = Duration::from_secs(2);
 /// How long a request may wait for a checkpoint or for other members. Mounts time out after three seconds.
 const WAIT_MAX: Duration = Duration::from_millis(1500);
 /// How long a new store waits for a member that is not connected, before starting without a database.
-const CONNECT_MAX: Duration = Duration::from_secs(20);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// Polling interval for these waits.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -78,8 +78,8 @@ pub(crate) async fn start(
         catch_up.handle.get_or_init(|| handle.clone());
         member.spawn(async move { drop(copying.join_all().await) });
         let readers = Arc::<Readers>::default();
-        member.spawn(chores::tend(handle.clone(), Arc::clone(&readers)));
-        member.spawn(chores::lead(handle.clone(), Arc::clone(&readers)));
+        member.spawn(chores::run_member_housekeeping(handle.clone(), Arc::clone(&readers)));
+        member.spawn(chores::run_primary_housekeeping(handle.clone(), Arc::clone(&readers)));
         member.spawn(scrub::run(handle.clone(), Arc::clone(&extents)));
         member.spawn(sweeper::run(handle.clone(), deletions(), credentials));
         let service = Service { handle, extents, copier, files, catch_up, readers, older, was_used: Arc::default() };
@@ -122,7 +122,7 @@ impl Clients for Mounts {
         let answer = |context, request, _| self.service.clone().serve().serve(context, request);
         serve_calls(
             connection,
-            receipts::sending,
+            receipts::member_transport,
             &self.connections,
             watch::Sender::new(()),
             LongPolls::NONE,
@@ -174,7 +174,7 @@ impl StoreService for Service {
 
         // Changes accumulate in memory until the next checkpoint, so throttle the mounts if a checkpoint is slow.
         let began = Instant::now();
-        while self.files.writing_for() > CHECKPOINT_SLOW && began.elapsed() < WAIT_MAX {
+        while self.files.writing_for() > SLOW_CHECKPOINT && began.elapsed() < WAIT_MAX {
             sleep(POLL_INTERVAL).await;
         }
         let commands = commands.into_iter().map(Vec::from).collect();
@@ -189,7 +189,8 @@ impl StoreService for Service {
 
         // After the claim, the store rejects changes made under older locks on these inodes (Y2).
         let claim = Command::Claim { mount: fetch.mount, locks: fetch.locks };
-        let (head, image) = self.look_after(&claim, |store| (store.head().clone(), store.image().clone())).await?;
+        let (head, image) =
+            self.execute_and_inspect(&claim, |store| (store.head().clone(), store.image().clone())).await?;
         let needs_plain_blocks = fetch.asks.iter().any(|ask| matches!(ask, Ask::Blocks { .. }));
         // The answers may need disk I/O, which must not block this thread, since it serves all connections.
         let answers = spawn_blocking(move || answers::answer(&head, &image, fetch.asks)).await;
@@ -272,7 +273,7 @@ impl StoreService for Service {
     }
 
     async fn change_members(self, _: Context, change: MemberChange) -> Result<Result<(), String>, Refusal> {
-        if !self.look_after(&Command::NOTHING, |store| store.head().upgraded.is_some()).await? {
+        if !self.execute_and_inspect(&Command::NOTHING, |store| store.head().upgraded.is_some()).await? {
             return Ok(Err("the store uses an older format; run 'yfs upgrade' first".into()));
         }
         let view = self.handle.status().view.clone().ok_or(Refusal::Unavailable)?;
@@ -316,7 +317,7 @@ impl StoreService for Service {
         // Open the reader first, because the primary removes any pin that has no reader.
         let reader = self.readers.begin(Rows::default(), None).ok_or(Refusal::Unavailable)?;
         let command = if pins { Command::Pin(reader) } else { Command::NOTHING };
-        let rows = self.look_after(&command, |store| store.all_rows()).await;
+        let rows = self.execute_and_inspect(&command, |store| store.all_rows()).await;
         self.readers.set_rows(reader, rows.inspect_err(|_| self.readers.end(reader))?);
         Ok(reader)
     }
@@ -353,27 +354,33 @@ impl StoreService for Service {
 impl Service {
     /// Executes a command and inspects the resulting state. Only the current primary can execute a command, so the
     /// state includes everything that was executed before the request.
-    async fn look_after<T: Send + 'static>(&self, command: &Command, look: fn(&mut Store) -> T) -> Result<T, Refusal> {
+    async fn execute_and_inspect<T: Send + 'static>(
+        &self,
+        command: &Command,
+        look: fn(&mut Store) -> T,
+    ) -> Result<T, Refusal> {
         submit(&self.handle, command).await?;
         self.handle.visit(look).await.ok_or(Refusal::Unavailable)
     }
 
     async fn has_replays(&self) -> Result<bool, Refusal> {
-        self.look_after(&Command::NOTHING, |store| store.head().removed.is_some()).await
+        self.execute_and_inspect(&Command::NOTHING, |store| store.head().removed.is_some()).await
     }
 
     /// Upgrades the store to the current format before its first mount, if possible. Returns `Unavailable` while a
     /// member may still be starting, so that the client retries.
     async fn upgrade_if_new(&self) -> Result<(), Refusal> {
         let is_used_or_upgraded = |store: &mut Store| store.head().last_mount > 0 || store.head().removed.is_some();
-        if self.was_used.load(Ordering::Relaxed) || self.look_after(&Command::NOTHING, is_used_or_upgraded).await? {
+        if self.was_used.load(Ordering::Relaxed)
+            || self.execute_and_inspect(&Command::NOTHING, is_used_or_upgraded).await?
+        {
             self.was_used.store(true, Ordering::Relaxed);
             return Ok(());
         }
 
         let upgraded = self.try_upgrade().await?;
         if let Err(reason) = upgraded {
-            if self.unconnected_member().is_some() && self.handle.view_age() < CONNECT_MAX {
+            if self.unconnected_member().is_some() && self.handle.view_age() < CONNECT_TIMEOUT {
                 return Err(Refusal::Unavailable);
             }
             tracing::warn!("the store will use an older format until you run 'yfs upgrade' ({reason})");

@@ -13,9 +13,9 @@ use crate::client::bucket::Bucket;
 use crate::model::change::Command;
 
 /// Name of the object that holds an op and the id of the process that wrote it.
-const WRITER: &str = "writer";
+const WRITER_OBJECT: &str = "writer";
 /// Name of the object that is created once two stores have used the directory.
-pub(crate) const SHARED: &str = "shared";
+pub(crate) const SHARED_OBJECT: &str = "shared";
 
 /// One member's part in this check.
 pub(super) struct Writer {
@@ -33,7 +33,7 @@ impl Writer {
     pub(super) async fn confirm(&self, handle: &Handle, bucket: &Bucket) -> Result<bool, String> {
         let progress =
             async || handle.visit(|store: &mut Store| store.ops()).await.ok_or("the member is shutting down");
-        let note = bucket.read_note(WRITER).await?;
+        let note = bucket.read_small_object(WRITER_OBJECT).await?;
         let (_, last_op) = progress().await?;
         // This proves that no successor has written the note, and commits an op after `last_op`.
         submit(handle, &Command::NOTHING).await.map_err(|refusal| refusal.to_string())?;
@@ -44,26 +44,28 @@ impl Writer {
             && writer != self.id
             && noted_op > inherited_op
         {
-            bucket.write_note(SHARED, "Two copies of a yfs store have used this folder.\n".into()).await?;
+            bucket
+                .write_small_object(SHARED_OBJECT, "Two copies of a yfs store have used this folder.\n".into())
+                .await?;
         }
 
-        let renewed = bucket.write_note(WRITER, format!("{} {}\n", last_op + 1, self.id)).await;
-        let is_shared = bucket.read_note(SHARED).await?.is_some();
+        let renewed = bucket.write_small_object(WRITER_OBJECT, format!("{} {}\n", last_op + 1, self.id)).await;
+        let is_shared = bucket.read_small_object(SHARED_OBJECT).await?.is_some();
         if let Err(line) = &renewed {
             bucket.warn(&format!("{line}; will try again later"));
         }
         if is_shared {
-            return Err(shared_line(bucket));
+            return Err(shared_directory_message(bucket));
         }
         Ok(renewed.is_ok())
     }
 }
 
-/// Explains the [`SHARED`] object.
-pub(crate) fn shared_line(bucket: &Bucket) -> String {
+/// Explains the [`SHARED_OBJECT`] object.
+pub(crate) fn shared_directory_message(bucket: &Bucket) -> String {
     format!(
         "two copies of this store have used the bucket {}, so both have stopped cleaning up unused data to avoid \
-         deleting each other's files; shut down one copy permanently, then delete the object '{SHARED}' from \
+         deleting each other's files; shut down one copy permanently, then delete the object '{SHARED_OBJECT}' from \
          the bucket (it is next to the object 'id')",
         bucket.address
     )

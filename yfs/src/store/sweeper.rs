@@ -44,11 +44,11 @@ struct Sweeper {
     writer: Writer,
     /// The last mount, and each mount's last extent, at the time when the note in the bucket was written.
     noted: Option<(u64, Vec<(MountId, u64)>)>,
-    listed: Option<Listed>,
+    listed: Option<LastListing>,
 }
 
 /// The last listing.
-struct Listed {
+struct LastListing {
     ended: Instant,
     took: Duration,
     /// The mounts that existed before it.
@@ -57,7 +57,7 @@ struct Listed {
     last_mount: u64,
 }
 
-impl Listed {
+impl LastListing {
     /// Whether the next listing is due. It is brought forward if a mount has ended, since it may have left unused
     /// objects.
     fn is_outdated(&self, head: &Head) -> bool {
@@ -141,7 +141,7 @@ impl Sweeper {
     /// renews the note, so it also runs whenever the mounts may have stored more extents.
     async fn renew_note_and_delete(&mut self, handle: &Handle, bucket: &Bucket, head: &Head) -> Result<(), String> {
         let agreed = self.deletions.take_agreed().await;
-        let written = Some(written(head));
+        let written = Some(write_progress(head));
         if self.noted == written && agreed.is_empty() {
             return Ok(());
         }
@@ -189,12 +189,12 @@ impl Sweeper {
 
         let mounts = head.mounts.keys().copied().collect();
         self.listed =
-            Some(Listed { ended: Instant::now(), took: began.elapsed(), mounts, last_mount: head.last_mount });
+            Some(LastListing { ended: Instant::now(), took: began.elapsed(), mounts, last_mount: head.last_mount });
         Ok(())
     }
 }
 
 /// A value that changes whenever the mounts may have stored more extents.
-fn written(head: &Head) -> (u64, Vec<(MountId, u64)>) {
+fn write_progress(head: &Head) -> (u64, Vec<(MountId, u64)>) {
     (head.last_mount, head.mounts.iter().map(|(id, mount)| (*id, mount.last_extent)).collect())
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use crate::bucket::{self, Objects};
 use crate::cluster::{Cluster, can_mount, wait_until, yfs_command};
-use crate::damage::{FILE_BYTES, ONE, assert_has, flip, flip_inner_keys, free_address, write};
+use crate::damage::{FILE_BYTES, ONE_REPLICA_ONE_MOUNT, assert_has_files, flip, flip_inner_keys, free_address, write};
 use crate::database::{assert_has_old_files, repeated, unpack};
 use crate::space::random_bytes;
 
@@ -38,11 +38,11 @@ fn restore(backup: &Path) -> (Cluster, (i32, String)) {
     let flags = ["--id=1", "--log-mib=8", "--allow-volatile=true", &members, "--data-dir", &data.to_string_lossy()];
     let result = run(&[&["restore"], &flags[..]].concat(), backup);
     assert!(result.1.contains("restored "), "{result:?}");
-    (Cluster::start_in(dir, &ONE), result)
+    (Cluster::start_in(dir, &ONE_REPLICA_ONE_MOUNT), result)
 }
 
 #[track_caller]
-fn assert_names_only(result: &(i32, String), path: &str) {
+fn assert_reports_only(result: &(i32, String), path: &str) {
     let named: Vec<_> = result.1.lines().filter(|line| line.starts_with('/')).collect();
     let expected = format!("{path}: some of its data is missing or damaged");
     assert!(result.0 == 1 && named == [expected], "{result:?}");
@@ -70,7 +70,7 @@ fn assert_has_other_blocks(dir: &Path, number: u64, damaged: usize) {
 }
 
 fn store_with_backup(files: u64) -> Option<(Cluster, PathBuf)> {
-    let cluster = can_mount().then(|| Cluster::without_bucket(&ONE))?;
+    let cluster = can_mount().then(|| Cluster::without_bucket(&ONE_REPLICA_ONE_MOUNT))?;
     write(&cluster.mount(1), 0..files);
     let backup = cluster.dir().join("backup");
     assert_eq!(back_up(&cluster, &backup).0, 0);
@@ -85,24 +85,24 @@ fn a_flipped_bit_in_an_extent_of_a_backup_costs_one_file_until_the_next_backup()
         flip(&backup.join(name), 7);
     }
     let (restored, result) = restore(&backup);
-    assert_names_only(&result, "/7");
-    assert_has(&restored.mount(1), (0..20).filter(|number| *number != 7));
+    assert_reports_only(&result, "/7");
+    assert_has_files(&restored.mount(1), (0..20).filter(|number| *number != 7));
     assert!(restored.ask(&["check", "--data"]).contains("no good copy"));
     fs::remove_file(restored.mount(1).join("7")).expect("removed");
     write(&restored.mount(1), 7..8);
     assert_eq!(restored.ask(&["check", "--data"]), "no errors\n");
 
-    assert_names_only(&verify(&backup), "/7");
+    assert_reports_only(&verify(&backup), "/7");
     let repaired = back_up(&cluster, &backup);
     assert!(repaired.0 == 0 && repaired.1.contains("copied 1 of 20 extents"), "{repaired:?}");
     assert_eq!(verify(&backup), (0, "no errors\n".into()));
 }
 
 #[test]
-fn the_file_of_another_extent_in_a_backup_is_found_and_repaired() {
+fn a_backup_file_holding_the_wrong_extent_is_detected_and_repaired() {
     let Some((cluster, backup)) = store_with_backup(2) else { return };
     fs::copy(extent_of(&backup, 0), extent_of(&backup, 1)).expect("copied");
-    assert_names_only(&verify(&backup), "/1");
+    assert_reports_only(&verify(&backup), "/1");
     assert_eq!((back_up(&cluster, &backup).0, verify(&backup).0), (0, 0));
 }
 
@@ -112,7 +112,7 @@ fn huge_unrelated_files_in_a_backup_are_replaced_without_being_read() {
     for path in [extent_of(&backup, 1), backup.join("file-system"), backup.join("extents/id")] {
         fs::File::create(path).and_then(|file| file.set_len(1 << 40)).expect("a sparse file");
     }
-    assert_names_only(&verify(&backup), "/1");
+    assert_reports_only(&verify(&backup), "/1");
     assert_eq!((back_up(&cluster, &backup).0, verify(&backup).0), (0, 0));
 }
 
@@ -129,20 +129,20 @@ fn an_extent_that_the_store_has_lost_costs_one_file_and_the_earlier_backup_is_ke
         fs::remove_file(extent_of(&cluster.dir().join("store-1"), number)).expect("removed");
     }
     for _ in 0..2 {
-        assert_names_only(&back_up(&cluster, &backup), "/new/4");
+        assert_reports_only(&back_up(&cluster, &backup), "/new/4");
     }
     let (restored, result) = restore(&backup);
-    assert_names_only(&result, "/new/4");
-    assert_has(&restored.mount(1), 1..3);
-    assert_has(&restored.mount(1).join("new"), [3, 5]);
+    assert_reports_only(&result, "/new/4");
+    assert_has_files(&restored.mount(1), 1..3);
+    assert_has_files(&restored.mount(1).join("new"), [3, 5]);
     let mut kept: Vec<_> = fs::read_dir(&backup).expect("listed").flatten().map(|entry| entry.path()).collect();
     kept.retain(|path| path.to_string_lossy().contains("/before-"));
     assert_eq!(kept.iter().map(|path| verify(path).0).collect::<Vec<_>>(), [0]);
-    assert_has(&restore(&kept[0]).0.mount(1), 0..3);
+    assert_has_files(&restore(&kept[0]).0.mount(1), 0..3);
 }
 
 #[test]
-fn a_backup_takes_each_block_from_any_copy_and_names_a_file_only_for_a_block_that_it_uses() {
+fn a_backup_takes_each_block_from_any_copy_and_reports_only_files_that_use_a_lost_block() {
     if !can_mount() {
         return;
     }
@@ -165,11 +165,11 @@ fn a_backup_takes_each_block_from_any_copy_and_names_a_file_only_for_a_block_tha
     });
     let backup = cluster.dir().join("backup");
     // The backup only needs a majority, and each block of file 0 is on two members.
-    assert_names_only(&back_up(&cluster, &backup), "/1");
-    assert_names_only(&verify(&backup), "/1");
+    assert_reports_only(&back_up(&cluster, &backup), "/1");
+    assert_reports_only(&verify(&backup), "/1");
     let (restored, result) = restore(&backup);
-    assert_names_only(&result, "/1");
-    assert_has(&restored.mount(1), [0]);
+    assert_reports_only(&result, "/1");
+    assert_has_files(&restored.mount(1), [0]);
     assert_has_other_blocks(&restored.mount(1), 1, 2);
     assert_has_other_blocks(&restored.mount(1), 2, 1);
     assert_eq!(restored.ask(&["check", "--data"]).matches("no good copy").count(), 1);
@@ -180,7 +180,7 @@ fn a_backup_takes_each_block_from_any_copy_and_names_a_file_only_for_a_block_tha
 fn a_missing_and_a_damaged_object_of_a_bucket_cost_only_their_blocks() {
     let Some(server) = bucket::own_server() else { return };
     let flags = ["--bucket", "s3://test", "--endpoint", &server.endpoint()];
-    let cluster = Cluster::without_bucket(&[&ONE[..], &flags].concat());
+    let cluster = Cluster::without_bucket(&[&ONE_REPLICA_ONE_MOUNT[..], &flags].concat());
     let objects = Objects::of(&server);
     write(&cluster.mount(1), 0..3);
     let object_of = |number| {
@@ -203,16 +203,16 @@ fn a_missing_and_a_damaged_object_of_a_bucket_cost_only_their_blocks() {
     let named: Vec<_> = output.lines().filter_map(|line| line.strip_prefix('/')?.split(':').next()).collect();
     assert!(status == 1 && named == ["0", "1"], "{output}");
     let restored = restore(&backup).0;
-    assert_has(&restored.mount(1), [2]);
+    assert_has_files(&restored.mount(1), [2]);
     assert_has_other_blocks(&restored.mount(1), 1, 1);
 }
 
 #[test]
-fn a_flipped_bit_in_an_inner_page_of_a_backup_costs_nothing() {
+fn a_flipped_bit_in_a_backups_inner_page_loses_no_data() {
     let Some((cluster, backup)) = store_with_backup(40) else { return };
     flip_inner_keys(&backup.join("state.redb"), &[1, 0, 0, 0]);
     let (restored, result) = restore(&backup);
-    assert_has(&restored.mount(1), 0..40);
+    assert_has_files(&restored.mount(1), 0..40);
     assert!(result.0 == 0 && result.1.contains("no data was lost"), "{result:?}");
     assert_eq!((verify(&backup).0, back_up(&cluster, &backup).0, verify(&backup).0), (1, 0, 0));
 }
@@ -239,7 +239,7 @@ fn a_backup_without_the_page_of_its_root_directory_is_restored_with_the_other_fi
 }
 
 #[test]
-fn a_backup_of_6184f6a8_is_verified_and_restored() {
+fn a_backup_written_by_commit_6184f6a8_is_verified_and_restored() {
     if can_mount() {
         let dir = unpack("backup-6184f6a8");
         assert_eq!(verify(&dir.path().join("backup")), (0, "no errors\n".into()));
@@ -264,7 +264,7 @@ fn a_store_of_format_3_opens_with_its_patches_and_serves_as_a_backup() {
         data[offset..offset + 5].copy_from_slice(b"PATCH");
     }
     assert!(status == 0 && fs::read(restored.mount(1).join("patched")).expect("read") == data);
-    let cluster = Cluster::start_in(unpack("store-format-3"), &ONE);
+    let cluster = Cluster::start_in(unpack("store-format-3"), &ONE_REPLICA_ONE_MOUNT);
     data[40_000..40_005].copy_from_slice(b"PATCH");
     assert!(fs::read(cluster.mount(1).join("patched")).expect("read") == data);
     assert_has_old_files(&cluster);
@@ -276,7 +276,7 @@ fn an_older_copy_of_a_store_does_not_replace_a_newer_backup() {
     if !can_mount() {
         return;
     }
-    let [newer, older] = [(); 2].map(|()| Cluster::start_in(unpack("store-6184f6a8"), &ONE));
+    let [newer, older] = [(); 2].map(|()| Cluster::start_in(unpack("store-6184f6a8"), &ONE_REPLICA_ONE_MOUNT));
     let backup = newer.dir().join("backup");
     // Each of these writes uses up an op.
     for number in 0..100 {
@@ -293,7 +293,7 @@ fn patches_in_an_upgraded_store_survive_a_restart_and_a_restore() {
     if !can_mount() {
         return;
     }
-    let mut cluster = Cluster::start_in(unpack("store-6184f6a8"), &ONE);
+    let mut cluster = Cluster::start_in(unpack("store-6184f6a8"), &ONE_REPLICA_ONE_MOUNT);
     let path = cluster.mount(1).join("patched");
     let mut data = random_bytes(1, 64 << 10);
     let open = || fs::File::options().write(true).open(&path).expect("opened");

@@ -148,7 +148,7 @@ fn new_data_goes_to_the_bucket_and_only_unused_objects_are_deleted() {
 
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
-fn an_outage_of_the_bucket_gives_errors_and_loses_nothing() {
+fn a_bucket_outage_causes_errors_but_loses_no_data() {
     let Some(server) = own_server() else { return };
     let link = Link::to(server.endpoint().trim_start_matches("http://"));
     let endpoint = format!("http://{}", link.address);

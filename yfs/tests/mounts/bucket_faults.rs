@@ -16,14 +16,14 @@ use crate::space::random_bytes;
 const MIB: u64 = 1 << 20;
 
 /// A single-member store whose bucket is behind a proxy.
-pub(crate) struct Disturbed {
+pub(crate) struct ProxiedStore {
     pub(crate) cluster: Cluster,
     pub(crate) proxy: Proxy,
     server: Arc<S3Server>,
     prefix: String,
 }
 
-impl Disturbed {
+impl ProxiedStore {
     /// Returns `None` if the test cannot run.
     pub(crate) fn start(mounts: &str) -> Option<Self> {
         let server = bucket::can_run().then(bucket::running_server)?;
@@ -32,7 +32,7 @@ impl Disturbed {
         let bucket = format!("s3://test/{prefix}");
         let endpoint = proxy.endpoint();
         let arguments = ["--replicas", "1", "--mounts", mounts, "--bucket", &bucket, "--endpoint", &endpoint];
-        Some(Disturbed { cluster: Cluster::without_bucket(&arguments), proxy, server, prefix })
+        Some(ProxiedStore { cluster: Cluster::without_bucket(&arguments), proxy, server, prefix })
     }
 
     fn path(&self, mount: usize, name: &str) -> PathBuf {
@@ -65,7 +65,7 @@ fn is_upload(request: &Request) -> bool {
     request.method == "PUT" && is_extent(&request.target)
 }
 
-fn has(path: &Path, data: &[u8]) -> bool {
+fn has_contents(path: &Path, data: &[u8]) -> bool {
     fs::read(path).expect("read") == data
 }
 
@@ -75,8 +75,8 @@ fn is_no_space(result: io::Result<()>) -> bool {
 
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
-fn an_upload_without_an_answer_loses_no_file_while_another_mount_waits() {
-    let Some(test) = Disturbed::start("2") else { return };
+fn an_unanswered_upload_loses_no_file_while_another_mount_waits() {
+    let Some(test) = ProxiedStore::start("2") else { return };
     // In the second round, the other mount can still read the bucket.
     for (round, mut silent) in [("one", 1), ("all", u32::MAX)] {
         test.proxy.set_rule(move |request| {
@@ -91,8 +91,8 @@ fn an_upload_without_an_answer_loses_no_file_while_another_mount_waits() {
             fs::write(one.join(number.to_string()), [number]).expect("written");
         }
         assert_eq!(fs::read_dir(&other).expect("listed").count(), 101);
-        assert!(has(&other.join("large"), &data));
-        assert!((0..100).all(|number| has(&other.join(number.to_string()), &[number])));
+        assert!(has_contents(&other.join("large"), &data));
+        assert!((0..100).all(|number| has_contents(&other.join(number.to_string()), &[number])));
     }
     test.assert_nothing_is_lost();
     wait_until("the data has moved to the bucket", || test.extent_bytes() == 16 * MIB);
@@ -100,13 +100,13 @@ fn an_upload_without_an_answer_loses_no_file_while_another_mount_waits() {
 
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
-fn a_read_without_an_answer_is_repeated() {
-    let Some(test) = Disturbed::start("2") else { return };
+fn an_unanswered_read_is_retried() {
+    let Some(test) = ProxiedStore::start("2") else { return };
     for (seed, fault) in (0..).zip([Fault::Hang, Fault::StallAnswer]) {
         let data = random_bytes(seed, MIB / 4);
         store(&test.path(1, "file"), &data).expect("stored");
         test.proxy.fail_once(fault, |request| request.method == "GET" && is_extent(&request.target));
-        assert!(has(&test.path(2, "file"), &data));
+        assert!(has_contents(&test.path(2, "file"), &data));
         assert_eq!(test.proxy.counts().faults, seed + 1);
     }
 }
@@ -114,32 +114,32 @@ fn a_read_without_an_answer_is_repeated() {
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
 fn quick_failures_do_not_prolong_the_wait_for_a_silent_request() {
-    let Some(test) = Disturbed::start("2") else { return };
+    let Some(test) = ProxiedStore::start("2") else { return };
     let data = random_bytes(1, MIB / 16);
     store(&test.path(1, "file"), &data).expect("stored");
     let mut faults = [Fault::Drop, Fault::Drop, Fault::Drop, Fault::Hang].repeat(2).into_iter();
     test.proxy
         .set_rule(move |request| (request.method == "GET" && is_extent(&request.target)).then(|| faults.next())?);
-    assert!(has(&test.path(2, "file"), &data));
+    assert!(has_contents(&test.path(2, "file"), &data));
     assert_eq!(test.proxy.counts().faults, 8);
 }
 
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
-fn a_slow_answer_that_makes_progress_is_not_repeated() {
-    let Some(test) = Disturbed::start("2") else { return };
+fn a_slow_response_that_makes_progress_is_not_retried() {
+    let Some(test) = ProxiedStore::start("2") else { return };
     let data = random_bytes(1, MIB / 4);
     store(&test.path(1, "file"), &data).expect("stored");
     let is_read = |request: &Request| request.method == "GET" && is_extent(&request.target);
     test.proxy.set_rule(move |request| is_read(request).then_some(Fault::Throttle(40_000)));
-    assert!(has(&test.path(2, "file"), &data));
+    assert!(has_contents(&test.path(2, "file"), &data));
     assert_eq!(test.proxy.counts().faults, 1);
 }
 
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
 fn a_full_bucket_fails_only_large_writes_and_removing_a_file_frees_space() {
-    let Some(test) = Disturbed::start("2") else { return };
+    let Some(test) = ProxiedStore::start("2") else { return };
     let data = random_bytes(1, 2 * MIB);
     store(&test.path(1, "old"), &data).expect("stored");
     test.proxy.set_rule(|request| is_upload(request).then_some(Fault::FULL));
@@ -147,7 +147,10 @@ fn a_full_bucket_fails_only_large_writes_and_removing_a_file_frees_space() {
     accepted.write_all(&data[..MIB as usize / 2]).expect("the mount does not know yet that the bucket is full");
     store(&test.path(1, "small"), b"1").expect("small files need no bucket");
     assert!(is_no_space(accepted.sync_all()) && is_no_space(fs::write(test.path(1, "refused"), &data)));
-    assert!(has(&test.path(2, "accepted"), &data[..MIB as usize / 2]) && has(&test.path(2, "refused"), b""));
+    assert!(
+        has_contents(&test.path(2, "accepted"), &data[..MIB as usize / 2])
+            && has_contents(&test.path(2, "refused"), b"")
+    );
     assert_eq!(rustix::fs::statvfs(test.cluster.mount(1)).expect("known").f_bavail, 0);
     fs::remove_file(test.path(1, "old")).expect("removed");
     wait_until("the objects of the removed file are deleted", || test.extents() == 0);
@@ -160,7 +163,7 @@ fn a_full_bucket_fails_only_large_writes_and_removing_a_file_frees_space() {
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
 fn small_files_work_while_the_bucket_is_down() {
-    let Some(test) = Disturbed::start("2") else { return };
+    let Some(test) = ProxiedStore::start("2") else { return };
     test.proxy.set_rule(|_| Some(Fault::Hang));
     let data = random_bytes(1, 80 << 10);
     for line in data.chunks(1 << 10) {
@@ -169,13 +172,13 @@ fn small_files_work_while_the_bucket_is_down() {
     }
     for number in 0..10 {
         store(&test.path(1, "small"), &[number]).expect("stored");
-        assert!(has(&test.path(2, "small"), &[number]));
+        assert!(has_contents(&test.path(2, "small"), &[number]));
         if number == 4 {
             // This fills the log up to its extent limit.
             fs::write(test.path(1, "large"), vec![7; 31 * MIB as usize]).expect("written");
         }
     }
-    assert!(has(&test.path(2, "log"), &data));
+    assert!(has_contents(&test.path(2, "log"), &data));
     fs::remove_file(test.path(1, "large")).expect("removed");
     test.assert_nothing_is_lost();
     wait_until("the data has moved to the bucket", || test.extent_bytes() == 80 << 10);
@@ -184,7 +187,7 @@ fn small_files_work_while_the_bucket_is_down() {
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
 fn small_writes_to_a_large_file_need_no_bucket() {
-    let Some(test) = Disturbed::start("2") else { return };
+    let Some(test) = ProxiedStore::start("2") else { return };
     let mut data = random_bytes(1, MIB);
     store(&test.path(1, "file"), &data).expect("stored");
     test.proxy.set_rule(|_| Some(Fault::Hang));
@@ -195,13 +198,13 @@ fn small_writes_to_a_large_file_need_no_bucket() {
     }
     file.sync_all().expect("stored");
     test.assert_nothing_is_lost();
-    assert!(has(&test.path(2, "file"), &data) && has(&test.path(1, "file"), &data));
+    assert!(has_contents(&test.path(2, "file"), &data) && has_contents(&test.path(1, "file"), &data));
 }
 
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
-fn new_keys_are_used_without_a_restart_and_sighup_ends_nothing() {
-    let Some(test) = Disturbed::start("1") else { return };
+fn new_keys_are_used_without_a_restart_and_sighup_stops_no_process() {
+    let Some(test) = ProxiedStore::start("1") else { return };
     let keys = test.cluster.dir().join("keys");
     let valid = fs::read_to_string(bucket::CREDENTIALS).expect("read");
     fs::write(&keys, &valid).expect("written");
@@ -226,13 +229,13 @@ fn new_keys_are_used_without_a_restart_and_sighup_ends_nothing() {
     }
     fs::write(&keys, &valid).expect("written");
     wait_until("the data is in the bucket", || test.extent_bytes() == MIB);
-    assert!(has(&mount.dir.join("file"), &data) && has(&test.path(1, "file"), &data));
+    assert!(has_contents(&mount.dir.join("file"), &data) && has_contents(&test.path(1, "file"), &data));
 }
 
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
 fn a_server_without_delete_objects_can_be_used() {
-    let Some(test) = Disturbed::start("1") else { return };
+    let Some(test) = ProxiedStore::start("1") else { return };
     test.proxy.set_rule(|request| (request.method == "POST").then_some(Fault::Refuse(400, "NotImplemented")));
     store(&test.path(1, "file"), &random_bytes(1, 3 * MIB)).expect("stored");
     assert!(test.extents() >= 3);
@@ -246,8 +249,8 @@ fn a_server_without_delete_objects_can_be_used() {
 
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
-fn an_upload_that_the_server_has_not_stored_as_it_was_sent_is_repeated() {
-    let Some(test) = Disturbed::start("2") else { return };
+fn an_upload_that_the_server_stored_incorrectly_is_retried() {
+    let Some(test) = ProxiedStore::start("2") else { return };
     let is_signed = |request: &Request| request.header("authorization").is_some_and(|it| it.contains("content-md5"));
     // Small writes reach the bucket when the mount tidies the file.
     let cases = [(Fault::ChangeUpload, MIB), (Fault::ChangeUpload, 8192), (Fault::ConfirmOther, MIB)];
@@ -261,7 +264,7 @@ fn an_upload_that_the_server_has_not_stored_as_it_was_sent_is_repeated() {
         }
         wait_until("the data is in the bucket", || test.extent_bytes() >= round * MIB / 8);
         assert_eq!(test.proxy.counts().faults, round);
-        assert!(has(&test.path(2, &name), &data), "{fault:?}");
+        assert!(has_contents(&test.path(2, &name), &data), "{fault:?}");
     }
     test.assert_nothing_is_lost();
 }
@@ -269,7 +272,7 @@ fn an_upload_that_the_server_has_not_stored_as_it_was_sent_is_repeated() {
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
 fn one_bad_answer_is_not_reported_as_a_loss() {
-    let Some(test) = Disturbed::start("1") else { return };
+    let Some(test) = ProxiedStore::start("1") else { return };
     store(&test.path(1, "file"), &random_bytes(1, MIB / 4)).expect("stored");
     wait_until("the data is in the bucket", || test.extent_bytes() == MIB / 4);
     for fault in [Fault::ChangeAnswer, Fault::Refuse(404, "NoSuchKey")] {
@@ -281,8 +284,8 @@ fn one_bad_answer_is_not_reported_as_a_loss() {
 
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
-fn a_slow_uplink_carries_a_large_file_about_once() {
-    let Some(test) = Disturbed::start("2") else { return };
+fn a_large_file_is_sent_only_about_once_over_a_slow_uplink() {
+    let Some(test) = ProxiedStore::start("2") else { return };
     test.proxy.set_rule(|request| is_upload(request).then_some(Fault::Uplink(5_000_000 / 8)));
     // `fsync` diverts a file to the members, so the uploads in flight at that moment are sent twice.
     for (name, mib, repeated_mib) in [("plain", 28, 0), ("synced", 12, 4)] {
@@ -298,7 +301,7 @@ fn a_slow_uplink_carries_a_large_file_about_once() {
         let sent_mib = (test.proxy.counts().sent_bytes - sent) / MIB;
         eprintln!("{name}: {sent_mib} MiB were sent for {mib} MiB in {:.0?}", began.elapsed());
         assert!(sent_mib <= mib + repeated_mib);
-        assert!(has(&test.path(2, name), &data));
+        assert!(has_contents(&test.path(2, name), &data));
     }
     test.assert_nothing_is_lost();
 }

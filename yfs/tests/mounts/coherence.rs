@@ -29,7 +29,7 @@ pub(crate) fn with_mounts(test: &str, run: impl FnOnce([PathBuf; 2])) {
 }
 
 /// Calls a function for both mounts concurrently.
-pub(crate) fn at_once<T: Send>(mounts: &[PathBuf; 2], run: impl Fn(&Path) -> T + Sync) -> [T; 2] {
+pub(crate) fn on_both_concurrently<T: Send>(mounts: &[PathBuf; 2], run: impl Fn(&Path) -> T + Sync) -> [T; 2] {
     std::thread::scope(|scope| {
         let threads = mounts.each_ref().map(|mount| scope.spawn(|| run(mount)));
         threads.map(|thread| thread.join().expect("no panic"))
@@ -119,7 +119,7 @@ fn only_one_mount_can_create_a_lock_file() {
     with_mounts("lock-files", |mounts| {
         for round in 0..short_or_long(30, 100) {
             let name = format!("lock-{round}");
-            let created = at_once(&mounts, |mount| File::create_new(mount.join(&name)).is_ok());
+            let created = on_both_concurrently(&mounts, |mount| File::create_new(mount.join(&name)).is_ok());
             assert_eq!(created.iter().filter(|created| **created).count(), 1, "round {round}: {created:?}");
         }
     });
@@ -130,7 +130,7 @@ fn links_that_both_mounts_create_are_all_counted() {
     let rounds: usize = short_or_long(15, 50);
     with_mounts("links", |mounts| {
         fs::write(mounts[0].join("file"), "").expect("written");
-        let linked = at_once(&mounts, |mount| {
+        let linked = on_both_concurrently(&mounts, |mount| {
             let own = mount.display().to_string().replace('/', "-");
             let link = |name: String| fs::hard_link(mount.join("file"), mount.join(name));
             for round in 0..rounds {
@@ -148,14 +148,14 @@ fn links_that_both_mounts_create_are_all_counted() {
 }
 
 #[test]
-fn lines_that_both_mounts_append_are_complete() {
+fn concurrent_appends_from_two_mounts_keep_lines_intact() {
     with_mounts("appends", |mounts| {
         let lines = |name: &str| {
             (0..short_or_long(50, 200))
                 .map(move |line| format!("{name} {line} {}\n", "x".repeat(line)))
                 .collect::<Vec<_>>()
         };
-        at_once(&mounts, |mount| {
+        on_both_concurrently(&mounts, |mount| {
             let mut file = OpenOptions::new().create(true).append(true).open(mount.join("log")).expect("opened");
             let name = mount.display().to_string();
             for line in lines(&name) {
@@ -173,11 +173,11 @@ fn lines_that_both_mounts_append_are_complete() {
 }
 
 #[test]
-fn the_largest_appends_that_the_manual_promises_stay_whole() {
+fn appends_up_to_the_documented_size_limit_are_atomic() {
     with_mounts("large-appends", |mounts| {
         for (buffers, bytes) in [(1, 1020 << 10), (128, 4 << 10)] {
             let name = buffers.to_string();
-            at_once(&mounts, |mount| {
+            on_both_concurrently(&mounts, |mount| {
                 let mut file = OpenOptions::new().create(true).append(true).open(mount.join(&name)).expect("opened");
                 let data = vec![u8::from(mount == mounts[0]); bytes + 1];
                 // An odd address makes each buffer touch one more page.
@@ -228,7 +228,7 @@ fn a_counter_that_both_mounts_replace_by_rename_loses_nothing() {
     let rounds: u32 = short_or_long(15, 100);
     with_mounts("counter", |mounts| {
         fs::write(mounts[0].join("counter"), "0").expect("written");
-        at_once(&mounts, |mount| {
+        on_both_concurrently(&mounts, |mount| {
             let lock = mount.join("lock");
             let counter = mount.join("counter");
             let new = mount.join("new");
@@ -260,7 +260,7 @@ fn locks_on_files_exclude_other_mounts() {
         for (number, lock) in operations.into_iter().enumerate() {
             let name = format!("counter-{number}");
             fs::write(mounts[0].join(&name), "0").expect("written");
-            at_once(&mounts, |mount| {
+            on_both_concurrently(&mounts, |mount| {
                 for _ in 0..rounds {
                     let mut file = File::options().read(true).write(true).open(mount.join(&name)).expect("opened");
                     lock(&file);

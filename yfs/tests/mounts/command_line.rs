@@ -16,7 +16,7 @@ fn text(output: &Output) -> String {
 }
 
 #[test]
-fn variables_are_read_as_env_files_leave_them() {
+fn environment_variables_tolerate_quotes_crlf_and_empty_values_from_env_files() {
     let status = |store: &str, key: &str| {
         let mut yfs = yfs_command();
         yfs.arg("status")
@@ -116,7 +116,7 @@ fn a_member_with_no_bootstrap_creates_no_store() {
 }
 
 #[test]
-fn empty_members_create_a_store_only_for_init() {
+fn empty_members_create_a_store_only_when_init_is_run() {
     let dir = tempfile::tempdir().expect("a directory");
     let [first, second] = [1, 2].map(|id| format!("unix:{}/{id}.sock", dir.path().display()));
     let log = |id: usize| dir.path().join(format!("{id}.log"));
@@ -164,7 +164,7 @@ fn a_reload_does_not_kill_a_mount_that_is_still_reading_its_settings() {
 
 /// The log is either a closed pipe, which has the same effect as a full disk, or a full pipe.
 #[test]
-fn a_mount_whose_log_cannot_be_written_goes_on() {
+fn a_mount_keeps_running_when_its_log_cannot_be_written() {
     if !can_mount() {
         return;
     }

@@ -22,7 +22,7 @@ fn with_short_lease() -> Option<(Cluster, [PathBuf; 2])> {
 }
 
 #[test]
-fn the_files_of_a_dead_mount_are_free_after_its_lease_and_have_what_was_synced() {
+fn a_dead_mounts_files_are_unlocked_after_its_lease_expires_and_keep_their_synced_data() {
     let Some((cluster, [dead, living])) = with_short_lease() else { return };
     fs::write(living.join("other"), "before").expect("written");
     let mut file = File::create(dead.join("file")).expect("created");
@@ -36,7 +36,7 @@ fn the_files_of_a_dead_mount_are_free_after_its_lease_and_have_what_was_synced()
 }
 
 #[test]
-fn the_recovery_of_a_mount_does_not_repeat_its_removal_of_a_name() {
+fn recovering_a_mount_does_not_repeat_its_unlink() {
     // Recovery is done by the oldest session, which belongs to the cluster's own mount.
     let Some(cluster) = Cluster::small() else { return };
     let dead = Mount::start(&cluster, "dead", &["--lease", "2"]);
@@ -72,7 +72,7 @@ fn a_mount_that_was_paused_for_longer_than_its_lease_changes_nothing() {
 }
 
 #[test]
-fn programs_can_read_while_their_mount_loses_its_session() {
+fn applications_can_read_while_their_mount_loses_its_session() {
     let Some((cluster, [paused, living])) = with_short_lease() else { return };
     let is_over = AtomicBool::new(false);
     let repeat = |act: &dyn Fn()| {
@@ -122,7 +122,7 @@ fn the_file_system_survives_the_crash_of_any_server() {
 }
 
 #[test]
-fn a_call_that_a_crash_of_the_store_interrupts_leaves_no_raw_line_in_the_log() {
+fn a_call_interrupted_by_a_store_crash_leaves_no_raw_line_in_the_log() {
     let Some(cluster) = Cluster::small() else { return };
     let file = File::create(cluster.mount(1).join("file")).expect("created");
     cluster.signal("store 1", Signal::STOP);

@@ -26,7 +26,7 @@ use crate::space::random_bytes;
 pub(crate) const FILE_BYTES: u64 = 64 << 10;
 /// How long an unused extent is kept.
 const DELAY: Duration = Duration::from_secs(10);
-pub(crate) const ONE: [&str; 4] = ["--replicas", "1", "--mounts", "1"];
+pub(crate) const ONE_REPLICA_ONE_MOUNT: [&str; 4] = ["--replicas", "1", "--mounts", "1"];
 
 /// Stores files with one extent each. Their names and contents are derived from the number.
 pub(crate) fn write(dir: &Path, numbers: Range<u64>) {
@@ -36,7 +36,7 @@ pub(crate) fn write(dir: &Path, numbers: Range<u64>) {
     File::open(dir).and_then(|dir| dir.sync_all()).expect("stored");
 }
 
-pub(crate) fn assert_has(dir: &Path, numbers: impl IntoIterator<Item = u64>) {
+pub(crate) fn assert_has_files(dir: &Path, numbers: impl IntoIterator<Item = u64>) {
     for number in numbers {
         let read = fs::read(dir.join(number.to_string())).unwrap_or_else(|error| panic!("file {number}: {error}"));
         assert!(read == random_bytes(number, FILE_BYTES), "file {number} has other contents");
@@ -91,7 +91,12 @@ fn wait_for_checkpoint(cluster: &Cluster, id: usize, prefix: &[u8]) {
 fn with_bucket() -> Option<(Cluster, Arc<S3Server>)> {
     let server = bucket::can_run().then(bucket::running_server)?;
     let endpoint = server.endpoint();
-    Some((Cluster::without_bucket(&[&ONE[..], &["--bucket", "s3://test", "--endpoint", &endpoint]].concat()), server))
+    Some((
+        Cluster::without_bucket(
+            &[&ONE_REPLICA_ONE_MOUNT[..], &["--bucket", "s3://test", "--endpoint", &endpoint]].concat(),
+        ),
+        server,
+    ))
 }
 
 #[test]
@@ -116,7 +121,7 @@ fn a_flipped_key_in_an_inner_page_stops_the_primary_and_deletes_no_object() {
     assert!(log(&cluster, 1).contains("is damaged"), "{}", log(&cluster, 1));
     cluster.crash_and_restart(|_| fs::rename(whole, database).expect("moved"));
     assert_eq!(cluster.ask(&["check", "--data"]).lines().next(), Some("no errors"));
-    assert_has(&cluster.mount(1), (0..300).step_by(30));
+    assert_has_files(&cluster.mount(1), (0..300).step_by(30));
 }
 
 #[test]
@@ -137,7 +142,7 @@ fn the_check_finds_a_damaged_inner_page_that_a_running_backup_has_in_its_cache()
         !cluster.ask(&["check", "--data"]).starts_with("no errors") || log(&cluster, id).contains("is damaged")
     });
     wait_until("the member stops", || log(&cluster, id).contains("is damaged"));
-    assert_has(&cluster.mount(1), 0..60);
+    assert_has_files(&cluster.mount(1), 0..60);
 }
 
 #[test]
@@ -165,7 +170,7 @@ fn an_unused_extent_stays_until_a_second_member_agrees() {
 }
 
 #[test]
-fn a_member_with_the_last_copy_is_given_up_only_with_a_flag() {
+fn removing_the_member_with_the_last_copy_requires_a_flag() {
     if !can_mount() {
         return;
     }
@@ -195,7 +200,7 @@ fn a_member_with_the_last_copy_is_given_up_only_with_a_flag() {
 }
 
 #[test]
-fn the_check_reports_a_stopped_member_and_a_file_of_another_extent_is_replaced() {
+fn the_check_reports_a_stopped_member_and_a_file_holding_the_wrong_extent_is_replaced() {
     if !can_mount() {
         return;
     }
@@ -210,7 +215,7 @@ fn the_check_reports_a_stopped_member_and_a_file_of_another_extent_is_replaced()
     let right = fs::read(&paths[1]).expect("read");
     fs::copy(&paths[0], &paths[1]).expect("copied");
     let _member = start_and_repair(&cluster, 1);
-    assert_has(&cluster.mount(2), 0..2);
+    assert_has_files(&cluster.mount(2), 0..2);
     assert!(fs::read(&paths[1]).expect("read") == right);
     for mount in ["mount 1", "mount 2"] {
         cluster.signal(mount, Signal::KILL);
@@ -263,9 +268,9 @@ fn an_old_copy_of_a_store_neither_overwrites_nor_deletes_the_objects_of_the_orig
     // Stopping the mount triggers a listing of the bucket, and so does the restart.
     cluster.crash_and_restart(|_| {});
     sleep(DELAY + DELAY / 2);
-    assert_has(&cluster.mount(1), [1, 5, 6]);
+    assert_has_files(&cluster.mount(1), [1, 5, 6]);
     cluster.crash_and_restart(swap);
-    assert_has(&cluster.mount(1), 0..5);
+    assert_has_files(&cluster.mount(1), 0..5);
     assert!(cluster.ask(&["check", "--data"]).contains("two copies of this store"));
 
     // The operator retires the copy. Other tests use the same server, but only this one has such a note.
@@ -275,7 +280,7 @@ fn an_old_copy_of_a_store_neither_overwrites_nor_deletes_the_objects_of_the_orig
     let is_extent = |name: &&String| name.strip_prefix(directory).is_some_and(|rest| rest.contains('/'));
     objects.delete(&note);
     wait_until("the objects of the copy are deleted", || objects.names().iter().filter(is_extent).count() == 5);
-    assert_has(&cluster.mount(1), 0..5);
+    assert_has_files(&cluster.mount(1), 0..5);
 }
 
 /// Flips a bit in a non-empty part of a member's files, and returns its location.
@@ -337,7 +342,7 @@ fn start_and_repair(cluster: &Cluster, id: usize) -> Process {
 }
 
 #[test]
-fn random_flips_in_the_files_of_one_member_lose_nothing() {
+fn random_bit_flips_in_one_members_files_lose_no_data() {
     const FILES: u64 = 40;
     if !can_mount() {
         return;
@@ -361,7 +366,7 @@ fn random_flips_in_the_files_of_one_member_lose_nothing() {
         for number in 0..FILES {
             fs::set_permissions(writer.join(number.to_string()), Permissions::from_mode(0o600)).expect("changed");
         }
-        assert_has(&reader, 0..FILES);
+        assert_has_files(&reader, 0..FILES);
         assert_eq!(fs::read_to_string(reader.join("last")).expect("read"), seed.to_string());
     }
     for mount in ["mount 1", "mount 2"] {

@@ -76,7 +76,7 @@ fn assert_has_files(dir: &Path, count: usize) {
 }
 
 #[test]
-fn a_store_of_51de296_opens_and_survives_a_stop_during_its_upgrade() {
+fn a_store_written_by_commit_51de296_opens_and_survives_a_stop_during_its_upgrade() {
     let Some(mut cluster) = old_store() else { return };
     assert_has_old_files(&cluster);
     assert_eq!(cluster.status()["format"], 1);
@@ -123,7 +123,7 @@ fn a_store_of_51de296_opens_and_survives_a_stop_during_its_upgrade() {
 }
 
 #[test]
-fn a_store_of_6184f6a8_opens_with_its_database() {
+fn a_store_written_by_commit_6184f6a8_opens_with_its_database() {
     if !can_mount() {
         return;
     }

@@ -18,7 +18,7 @@ type Case<'a> = (&'a str, &'a [&'a str], &'a (dyn Fn(&Path, &Path) + Sync));
 
 /// For each case, starts a mount with the case's options, has the case write to `file`, and kills the mount. The file
 /// must survive.
-fn survives_a_kill(cases: &[Case<'_>]) {
+fn assert_survives_kill(cases: &[Case<'_>]) {
     let Some(cluster) = Cluster::small() else { return };
     let (cluster, living) = (&cluster, &cluster.mount(1));
     for (name, ..) in cases {
@@ -50,7 +50,7 @@ fn synchronous_writes_survive_a_kill_of_the_mount() {
             file.write_all(byte).expect("written");
         }
     };
-    survives_a_kill(&[
+    assert_survives_kill(&[
         ("o-sync", &[], &|own, _| write(own, libc::O_SYNC)),
         ("o-dsync", &[], &|own, _| write(own, libc::O_DSYNC | libc::O_APPEND)),
         ("rwf-dsync", &[], &|own, _| {
@@ -61,7 +61,7 @@ fn synchronous_writes_survive_a_kill_of_the_mount() {
 
 #[test]
 fn the_options_sync_and_dirsync_store_each_change_before_it_returns() {
-    survives_a_kill(&[
+    assert_survives_kill(&[
         ("sync", &["--options", "sync"], &|own, _| {
             fs::write(own, [TEXT, b" and more"].concat()).expect("written");
             File::options().write(true).open(own).and_then(|file| file.set_len(TEXT.len() as u64)).expect("cut");
@@ -75,7 +75,7 @@ fn the_options_sync_and_dirsync_store_each_change_before_it_returns() {
 
 #[test]
 fn fsync_covers_the_writes_of_another_mount() {
-    survives_a_kill(&[("other", &[], &|own, other| {
+    assert_survives_kill(&[("other", &[], &|own, other| {
         let mut file = create(own, 0);
         let reader = File::open(other).expect("opened");
         file.write_all(TEXT).expect("written");
@@ -86,7 +86,7 @@ fn fsync_covers_the_writes_of_another_mount() {
 
 #[test]
 fn fsync_of_the_root_directory_covers_the_whole_mount() {
-    survives_a_kill(&[("root", &[], &|own, _| {
+    assert_survives_kill(&[("root", &[], &|own, _| {
         let root = File::open(own.ancestors().nth(2).expect("the root")).expect("opened");
         fs::write(own, TEXT).expect("written");
         root.sync_all().expect("synced");
@@ -95,7 +95,7 @@ fn fsync_of_the_root_directory_covers_the_whole_mount() {
 
 #[test]
 fn the_manuals_replacement_for_mv_survives_a_kill_of_the_mount() {
-    survives_a_kill(&[("moved", &[], &|own, _| {
+    assert_survives_kill(&[("moved", &[], &|own, _| {
         let source = tempfile::tempdir().expect("a directory");
         fs::write(source.path().join("file"), TEXT).expect("written");
         let mut command = Command::new("sh");

@@ -61,7 +61,7 @@ fn three_workers_on_two_mounts_each_get_a_fifth_of_the_turns() {
 }
 
 #[test]
-fn a_waiting_writer_blocks_no_reader_for_ever_and_leaves_no_trace_when_it_gives_up() {
+fn a_waiting_writer_does_not_starve_readers_and_leaves_no_trace_when_it_gives_up() {
     with_mounts("waits", |mounts| {
         let [first, second] = [0, 0].map(|mount| open(&mounts[mount].join("file")));
         flock(&first, FlockOperation::LockShared).expect("locked");
@@ -87,7 +87,7 @@ fn start_waiting_writer(path: &Path) -> Process {
 }
 
 #[test]
-fn a_reader_with_a_timeout_or_a_timer_passes_a_writer_that_another_reader_blocks() {
+fn a_reader_with_a_timeout_or_timer_overtakes_a_writer_blocked_by_another_reader() {
     with_mounts("readers", |mounts| {
         let Some(mut python) = Python::start() else { return };
         let path = mounts[0].join("file");
@@ -111,7 +111,7 @@ fn a_reader_with_a_timeout_or_a_timer_passes_a_writer_that_another_reader_blocks
 }
 
 #[test]
-fn y14_a_conflict_ends_only_the_locks_of_its_file() {
+fn y14_a_conflict_invalidates_only_the_locks_on_the_affected_file() {
     let Some(cluster) = Cluster::small() else { return };
     let mount = start(&cluster, &["--errors", "continue"]);
     // The rival reads ahead, so the files that it must not use are in another directory.
@@ -142,7 +142,7 @@ fn y14_a_conflict_ends_only_the_locks_of_its_file() {
 }
 
 #[test]
-fn a_write_lock_ends_if_a_change_of_another_file_under_it_is_lost() {
+fn a_write_lock_is_lost_if_a_change_made_under_it_to_another_file_is_lost() {
     let Some(cluster) = Cluster::small() else { return };
     let mount = start(&cluster, &[]);
     let [database, journal] = ["database", "journal"].map(|name| open(&mount.dir.join(name)));
@@ -265,24 +265,24 @@ fn take_lock(path: &Path) {
 }
 
 #[test]
-fn a_lost_flock_stops_no_change_after_its_unlock() {
+fn a_lost_flock_does_not_block_changes_once_it_is_unlocked() {
     let unlock = |file: &File| assert_eq!(flock(file, FlockOperation::Unlock), Err(Errno::IO));
     assert_writable_after_lost_flock(FlockOperation::LockExclusive, |_| {}, take_lock, unlock);
 }
 
 #[test]
-fn a_lost_flock_stops_no_change_if_it_was_shared() {
+fn a_lost_flock_does_not_block_changes_if_it_was_shared() {
     assert_writable_after_lost_flock(FlockOperation::LockShared, |_| {}, take_lock, |_| {});
 }
 
 #[test]
-fn a_lost_flock_stops_no_change_if_its_mount_had_unlinked_the_file() {
+fn a_lost_flock_does_not_block_changes_if_its_mount_had_unlinked_the_file() {
     let unlink = |path: &Path| fs::remove_file(path).expect("removed");
     assert_writable_after_lost_flock(FlockOperation::LockExclusive, unlink, |_| {}, |_| {});
 }
 
 #[test]
-fn a_lost_flock_stops_no_change_if_its_mount_had_replaced_the_file() {
+fn a_lost_flock_does_not_block_changes_if_its_mount_had_replaced_the_file() {
     let replace = |path: &Path| {
         let new = path.with_extension("new");
         fs::write(&new, "").and_then(|()| fs::rename(new, path)).expect("replaced");
@@ -291,7 +291,7 @@ fn a_lost_flock_stops_no_change_if_its_mount_had_replaced_the_file() {
 }
 
 #[test]
-fn an_ended_lock_that_the_store_lists_excludes_others_until_it_is_unlocked_or_closed() {
+fn a_lost_lock_still_listed_in_the_store_excludes_others_until_it_is_unlocked_or_closed() {
     let Some(cluster) = Cluster::small() else { return };
     let mount = start(&cluster, &[]);
     let names = ["own/flock-unlocked", "own/flock-closed", "own/fcntl-unlocked", "own/fcntl-closed", "own/changed"];
@@ -317,7 +317,7 @@ fn an_ended_lock_that_the_store_lists_excludes_others_until_it_is_unlocked_or_cl
 }
 
 #[test]
-fn an_ended_lock_that_the_store_lists_outlasts_a_second_outage() {
+fn a_lost_lock_still_listed_in_the_store_survives_a_second_outage() {
     let Some(cluster) = Cluster::small() else { return };
     let mount = start(&cluster, &[]);
     let holder = open(&mount.dir.join("own/file"));
@@ -335,7 +335,7 @@ fn an_ended_lock_that_the_store_lists_outlasts_a_second_outage() {
 }
 
 #[test]
-fn a_failed_transaction_of_sqlite_leaves_no_lock_while_its_program_keeps_running() {
+fn a_failed_sqlite_transaction_leaves_no_lock_while_its_application_keeps_running() {
     let Some(cluster) = Cluster::small() else { return };
     let mount = start(&cluster, &[]);
     let (Some(mut other), mut programs) = (Python::start(), Vec::new()) else { return };
@@ -355,7 +355,7 @@ fn a_failed_transaction_of_sqlite_leaves_no_lock_while_its_program_keeps_running
 }
 
 #[test]
-fn a_process_whose_write_lock_has_ended_cannot_overwrite_other_files_of_the_next_holder() {
+fn a_process_that_lost_its_write_lock_cannot_overwrite_the_next_holders_other_files() {
     let Some(cluster) = Cluster::small() else { return };
     let mount = start(&cluster, &[]);
     let [index, wal, own] = ["index", "wal", "own/log"].map(|name| open(&mount.dir.join(name)));
@@ -378,7 +378,7 @@ fn lose_database(cluster: &Cluster, mount: &Mount) {
 }
 
 #[test]
-fn a_process_whose_write_lock_has_ended_can_use_no_file_until_it_closes_the_locked_one() {
+fn a_process_that_lost_its_write_lock_cannot_use_any_file_until_it_closes_the_locked_one() {
     const USES: [&str; 12] = [
         // DuckDB commits to a new file, without using the locked one.
         "os.close(os.open('database.wal', os.O_WRONLY | os.O_CREAT))",
@@ -424,7 +424,7 @@ fn a_process_whose_write_lock_has_ended_can_use_no_file_until_it_closes_the_lock
 }
 
 #[test]
-fn a_process_whose_ended_lock_was_no_write_lock_of_fcntl_can_use_other_files() {
+fn a_process_that_lost_a_lock_other_than_an_fcntl_write_lock_can_use_other_files() {
     let Some(cluster) = Cluster::small() else { return };
     let mount = start(&cluster, &["--errors", "continue"]);
     let [downgraded, unlocked, whole] = [(); 3].map(|()| open(&mount.dir.join("database")));
@@ -440,7 +440,7 @@ fn a_process_whose_ended_lock_was_no_write_lock_of_fcntl_can_use_other_files() {
 }
 
 #[test]
-fn pages_without_a_lock_outlast_a_session_unless_another_mount_has_changed_their_file() {
+fn pages_without_a_lock_survive_session_loss_unless_another_mount_changed_their_file() {
     let Some(cluster) = Cluster::small() else { return };
     let mount = start(&cluster, &["--errors", "continue"]);
     let Some(mut python) = Python::start() else { return };
@@ -467,7 +467,7 @@ fn map(path: &Path) -> Option<Python> {
 }
 
 #[test]
-fn the_pages_of_a_file_without_a_name_are_no_loss() {
+fn pages_of_an_unlinked_file_are_not_reported_as_lost() {
     let Some(cluster) = Cluster::small() else { return };
     let mount = start(&cluster, &[]);
     let mut programs = Vec::new();
@@ -535,7 +535,7 @@ fn pages_do_not_overwrite_a_rival_that_took_their_file_before_the_session_ended(
 }
 
 #[test]
-fn a_program_with_a_lock_and_pages_can_exit_when_the_store_has_another_file_system() {
+fn a_process_with_a_lock_and_dirty_pages_can_exit_when_the_store_has_another_file_system() {
     let (Some(cluster), Some(other)) = (Cluster::small(), Cluster::small()) else { return };
     let mount = start(&cluster, &[]);
     let Some(mut python) = map(&mount.dir.join("own/file")) else { return };
@@ -551,7 +551,7 @@ fn a_program_with_a_lock_and_pages_can_exit_when_the_store_has_another_file_syst
 
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
-fn the_write_back_of_a_locked_file_outlasts_the_timeout_without_a_grace() {
+fn write_back_of_a_locked_file_outlasts_the_timeout_even_without_a_grace_period() {
     let Some(cluster) = Cluster::small() else { return };
     let mount = Mount::start(&cluster, "cut", &["--lease", "3"]);
     let Some(mut python) = map(&mount.dir.join("file")) else { return };
@@ -614,11 +614,11 @@ fn cut_off_sqlite(has_rival: bool) {
 }
 
 #[test]
-fn sqlite_continues_after_a_cut_in_each_journal_mode() {
+fn sqlite_continues_after_a_disconnect_in_each_journal_mode() {
     cut_off_sqlite(false);
 }
 
 #[test]
-fn sqlite_loses_no_confirmed_transaction_to_a_rival_during_a_cut() {
+fn sqlite_loses_no_committed_transaction_to_a_rival_during_a_disconnect() {
     cut_off_sqlite(true);
 }

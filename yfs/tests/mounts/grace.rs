@@ -20,7 +20,7 @@ fn cut_off(cluster: &Cluster) -> Mount {
 
 /// Starts a script in a shell that handles SIGUSR1, and returns once it is waiting for the mount. `$1` is the mount's
 /// directory.
-fn waiting(mount: &Mount, script: &str) -> Process {
+fn start_waiting_script(mount: &Mount, script: &str) -> Process {
     let mut shell = Command::new("sh");
     shell.args(["-c", &format!("trap : USR1; echo; {script}"), "sh"]).arg(&mount.dir);
     let mut process = Process(shell.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().expect("sh starts"));
@@ -35,34 +35,34 @@ fn signal(process: &Process, signal: Signal) {
     kill_process(Pid::from_child(&process.0), signal).expect("the process exists");
 }
 
-fn ended(mut process: Process) -> ExitStatus {
+fn wait_for_exit(mut process: Process) -> ExitStatus {
     wait_until("the process has ended", || process.0.try_wait().expect("a child").is_some());
     process.0.wait().expect("a child")
 }
 
 #[test]
-fn a_fatal_signal_ends_a_wait_and_a_handled_one_does_not() {
+fn a_fatal_signal_interrupts_a_wait_but_a_handled_one_does_not() {
     let Some(cluster) = Cluster::small() else { return };
     let mount = cut_off(&cluster);
-    let handles = waiting(&mount, r#"exec 3< "$1/file""#);
+    let handles = start_waiting_script(&mount, r#"exec 3< "$1/file""#);
     signal(&handles, Signal::USR1);
     for fatal in [Signal::TERM, Signal::KILL] {
-        let killed = waiting(&mount, r#"exec 3< "$1/other""#);
+        let killed = start_waiting_script(&mount, r#"exec 3< "$1/other""#);
         signal(&killed, Signal::USR1);
         signal(&killed, fatal);
-        assert_eq!(ended(killed).signal(), Some(fatal.as_raw()));
+        assert_eq!(wait_for_exit(killed).signal(), Some(fatal.as_raw()));
     }
     mount.link.set_cut(false);
-    assert!(ended(handles).success());
+    assert!(wait_for_exit(handles).success());
 }
 
 #[test]
-fn sigterm_of_the_mount_ends_the_waits() {
+fn sending_sigterm_to_the_mount_interrupts_waiting_calls() {
     let Some(cluster) = Cluster::small() else { return };
     let mount = cut_off(&cluster);
-    let reader = waiting(&mount, r#"exec cat "$1/file""#);
+    let reader = start_waiting_script(&mount, r#"exec cat "$1/file""#);
     mount.signal(Signal::TERM);
-    assert_eq!(ended(reader).code(), Some(1));
+    assert_eq!(wait_for_exit(reader).code(), Some(1));
 }
 
 #[test]
@@ -85,15 +85,15 @@ fn changes_wait_when_the_store_confirms_nothing() {
 
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
-fn a_grace_outlasts_the_timeouts_of_all_steps_but_does_not_delay_umount() {
+fn a_grace_period_outlasts_every_step_timeout_but_does_not_delay_umount() {
     let Some(cluster) = Cluster::small() else { return };
     let mount = cut_off(&cluster);
-    let reader = waiting(&mount, r#"exec cat "$1/file""#);
+    let reader = start_waiting_script(&mount, r#"exec cat "$1/file""#);
     let program = cluster.dir().join("umount.yfs");
     std::os::unix::fs::symlink(crate::cluster::program(), &program).expect("linked");
     let umount = Command::new(program).arg(&mount.dir).arg("-l").spawn().map(Process).expect("it starts");
-    assert_eq!(ended(umount).code(), Some(32));
+    assert_eq!(wait_for_exit(umount).code(), Some(32));
     std::thread::sleep(Duration::from_secs(10));
     mount.link.set_cut(false);
-    assert!(ended(reader).success());
+    assert!(wait_for_exit(reader).success());
 }

@@ -62,7 +62,7 @@ fn assert_no_lost_update(test: &str, turns: &[&str]) {
 }
 
 #[test]
-fn k7_an_unlock_passes_the_changes_of_a_mapping_to_the_next_holder() {
+fn k7_an_unlock_makes_mmap_writes_visible_to_the_next_holder() {
     assert_no_lost_update(
         "unlock",
         &[
@@ -76,7 +76,7 @@ fn k7_an_unlock_passes_the_changes_of_a_mapping_to_the_next_holder() {
 }
 
 #[test]
-fn k7_closing_a_locked_file_passes_the_changes_of_a_mapping_to_the_next_holder() {
+fn k7_closing_a_locked_file_makes_mmap_writes_visible_to_the_next_holder() {
     assert_no_lost_update(
         "close",
         &[
@@ -88,7 +88,7 @@ fn k7_closing_a_locked_file_passes_the_changes_of_a_mapping_to_the_next_holder()
 }
 
 #[test]
-fn k7_a_downgrade_passes_the_changes_of_a_mapping_to_readers() {
+fn k7_a_downgrade_makes_mmap_writes_visible_to_readers() {
     with_mounts("downgrade", |mounts| {
         for call in ["lockf", "flock"] {
             let Some([mut writer, mut reader]) = start_counters(&mounts) else { return };
@@ -103,7 +103,7 @@ fn k7_a_downgrade_passes_the_changes_of_a_mapping_to_readers() {
 }
 
 #[test]
-fn k7_the_exit_of_a_holder_passes_on_the_changes_of_another_process() {
+fn k7_a_holders_exit_publishes_mmap_writes_made_by_another_process() {
     with_mounts("exit", |mounts| {
         for call in ["lockf", "flock"] {
             let Some([mut worker, mut next]) = start_counters(&mounts) else { return };

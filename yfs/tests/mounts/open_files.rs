@@ -11,7 +11,7 @@ use rustix::io::Errno;
 use test_size::short_or_long;
 
 use crate::cluster::wait_until;
-use crate::coherence::{at_once, with_mounts};
+use crate::coherence::{on_both_concurrently, with_mounts};
 
 /// Sets a lock that belongs to the open file, without waiting. A length of 0 means the rest of the file.
 pub(crate) fn set_lock(file: &File, kind: i32, start: i64, length: i64) -> Result<(), Errno> {
@@ -28,7 +28,7 @@ pub(crate) fn open(path: &Path) -> File {
 }
 
 #[test]
-fn a_lock_ends_with_its_open_file() {
+fn a_lock_is_released_when_its_open_file_is_closed() {
     with_mounts("handles", |mounts| {
         for (waiting, has_name) in [(0, true), (1, true), (1, false)] {
             let [holder, waiter] = [0, waiting].map(|mount| open(&mounts[mount].join("file")));
@@ -45,7 +45,7 @@ fn a_lock_ends_with_its_open_file() {
 }
 
 #[test]
-fn a_conversion_of_flock_drops_the_old_lock_first() {
+fn converting_an_flock_drops_the_old_lock_first() {
     with_mounts("conversion", |mounts| {
         let files = mounts.each_ref().map(|mount| open(&mount.join("file")));
         for file in &files {
@@ -56,7 +56,7 @@ fn a_conversion_of_flock_drops_the_old_lock_first() {
         for file in files.iter().rev() {
             flock(file, FlockOperation::LockShared).expect("locked");
         }
-        at_once(&mounts, |mount| {
+        on_both_concurrently(&mounts, |mount| {
             let file = &files[usize::from(mount == mounts[1])];
             flock(file, FlockOperation::LockExclusive).expect("converted");
             flock(file, FlockOperation::Unlock).expect("unlocked");
@@ -96,7 +96,7 @@ fn a_file_that_is_replaced_again_and_again_can_always_be_opened() {
 #[test]
 fn two_mounts_can_create_and_remove_the_same_name_at_the_same_time() {
     with_mounts("create", |mounts| {
-        at_once(&mounts, |mount| {
+        on_both_concurrently(&mounts, |mount| {
             for _ in 0..short_or_long(40, 500) {
                 fs::write(mount.join("file"), "text").expect("created or opened");
                 let removed = fs::remove_file(mount.join("file")).map_err(|error| error.raw_os_error());

@@ -22,7 +22,7 @@ fn new_address(cluster: &Cluster) -> String {
 
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
-fn all_members_are_exchanged_while_the_file_system_is_mounted() {
+fn all_members_can_be_replaced_while_the_file_system_is_mounted() {
     if !can_mount() {
         return;
     }
@@ -91,7 +91,7 @@ fn a_mount_keeps_the_store_if_its_only_member_is_removed_as_early_as_possible() 
 
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
-fn a_backup_under_load_is_restored_with_the_files_of_one_moment() {
+fn a_backup_taken_under_load_restores_a_point_in_time_state() {
     if !can_mount() {
         return;
     }

@@ -31,7 +31,7 @@ fn a_mount_that_cannot_reach_the_store_gives_way_to_one_that_can() {
 
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
-fn while_the_store_is_down_for_all_waits_do_not_add_up_and_no_change_is_lost() {
+fn during_a_total_store_outage_waits_do_not_accumulate_and_no_change_is_lost() {
     let Some(cluster) = Cluster::small() else { return };
     let [writing, reading] = ["writing", "reading"].map(|name| Mount::start(&cluster, name, &[]));
     let [changed, clean] = ["changed", "clean"].map(|name| open(&writing.dir.join(name)));
@@ -106,7 +106,7 @@ impl Drop for Disk {
 }
 
 #[test]
-fn a_full_member_stops_no_writes_and_removes_extents_before_it_copies() {
+fn a_full_member_does_not_block_writes_and_removes_extents_before_copying() {
     if !can_mount() {
         return;
     }

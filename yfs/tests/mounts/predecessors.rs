@@ -94,7 +94,7 @@ fn an_inherited_flock_stays_with_a_child_of_its_holder_until_it_is_acknowledged(
 }
 
 #[test]
-fn the_holder_of_a_write_lock_of_fcntl_cannot_use_the_next_mount_until_it_closes_the_file() {
+fn an_fcntl_write_lock_holder_cannot_use_the_next_mount_until_it_closes_the_file() {
     for lock in ["lockf(file, LOCK_EX)", "fcntl(file, F_OFD_SETLK, struct.pack('hhqqq', F_WRLCK, 0, 0, 0, 0))"] {
         let Some(cluster) = Cluster::small() else { return };
         let mount = start(&cluster, &[]);
@@ -138,7 +138,7 @@ fn processes_without_a_write_lock_on_the_crashed_mount_can_use_the_next_one() {
 }
 
 #[test]
-fn a_lock_on_a_lazily_unmounted_mount_stops_no_change_until_that_mount_dies() {
+fn a_lock_on_a_lazily_unmounted_mount_does_not_block_changes_until_that_mount_dies() {
     let Some(cluster) = Cluster::small() else { return };
     let old = start(&cluster, &[]);
     let Some(mut holder) = start_holder(&old.dir, "flock(file, LOCK_EX)") else { return };

@@ -24,7 +24,7 @@ use rustix::io::Errno;
 use test_bucket::{Fault, Proxy};
 use test_size::short_or_long;
 
-use crate::bucket_faults::Disturbed;
+use crate::bucket_faults::ProxiedStore;
 use crate::cluster::{Cluster, Mount, program, wait_until};
 use crate::coherence::checksum;
 use crate::conventions::send;
@@ -226,9 +226,9 @@ impl World {
                     Some(offset) => rustix::io::pwrite(file, &data[done..], offset + done as u64),
                     None => rustix::io::write(file, &data[done..]),
                 };
-                let mut written = self.with_space(|| write(0))?;
+                let mut written = self.retry_while_full(|| write(0))?;
                 while self.can_be_full && written < data.len() {
-                    written += self.with_space(|| write(written))?;
+                    written += self.retry_while_full(|| write(written))?;
                 }
                 if syncs {
                     self.sync(file)?;
@@ -246,10 +246,12 @@ impl World {
             Call::Send(offset) => return sys::fstat(file).and_then(|_| send(file, offset)).map(|data| summary(&data)),
             Call::Seek(to) => return sys::seek(file, to).map(|position| position.to_string()),
             Call::Truncate(size) => sys::ftruncate(file, size)?,
-            Call::Allocate(flags, offset, length) => self.with_space(|| sys::fallocate(file, flags, offset, length))?,
+            Call::Allocate(flags, offset, length) => {
+                self.retry_while_full(|| sys::fallocate(file, flags, offset, length))?
+            }
             Call::SetMode(mode) => sys::fchmod(file, Mode::from(mode))?,
             Call::SetAttribute(flags, value) => sys::fsetxattr(file, "user.value", &value.to_le_bytes(), flags)?,
-            Call::Inspect => return Ok(describe(&reopened(file), true)),
+            Call::Inspect => return Ok(describe(&reopen_path(file), true)),
             Call::Flock(operation) => sys::flock(file, operation)?,
             Call::Lock(kind, start, length) => set_lock(file, kind, start, length)?,
             Call::TestLock(byte) => {
@@ -263,11 +265,11 @@ impl World {
     }
 
     fn sync(&self, file: &File) -> Result<(), Errno> {
-        if self.local.is_some() { Ok(()) } else { self.with_space(|| sys::fsync(file)) }
+        if self.local.is_some() { Ok(()) } else { self.retry_while_full(|| sys::fsync(file)) }
     }
 
     /// Retries a call while the bucket is full.
-    fn with_space<T>(&self, call: impl Fn() -> Result<T, Errno>) -> Result<T, Errno> {
+    fn retry_while_full<T>(&self, call: impl Fn() -> Result<T, Errno>) -> Result<T, Errno> {
         let mut result = Err(Errno::NOSPC);
         wait_until("the bucket has space", || {
             result = call();
@@ -298,14 +300,14 @@ impl World {
     fn state(&self, mount: usize) -> BTreeMap<PathBuf, String> {
         let mut state = tree(&self.roots[mount], true);
         for (slot, file) in self.files.iter().enumerate().filter(|(slot, _)| slot % 2 == mount) {
-            state.extend(file.as_ref().map(|file| (format!("slot {slot}").into(), describe(&reopened(file), true))));
+            state.extend(file.as_ref().map(|file| (format!("slot {slot}").into(), describe(&reopen_path(file), true))));
         }
         state
     }
 }
 
 /// A path through which an open file can be read, even if it has been unlinked.
-fn reopened(file: &File) -> PathBuf {
+fn reopen_path(file: &File) -> PathBuf {
     format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(file)).into()
 }
 
@@ -459,7 +461,7 @@ fn run(cluster: &Cluster, proxy: Option<&Proxy>, seed: u64) {
 }
 
 #[test]
-fn random_calls_and_kills_give_the_results_of_a_local_directory() {
+fn random_calls_and_kills_match_a_local_directory() {
     for seed in variable("YFS_TEST_SEED").map_or(1..=short_or_long(1, 2), |seed| seed..=seed) {
         let Some(cluster) = Cluster::small() else { return };
         run(&cluster, None, seed);
@@ -468,10 +470,10 @@ fn random_calls_and_kills_give_the_results_of_a_local_directory() {
 
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
-fn random_calls_with_bucket_faults_give_the_results_of_a_local_directory() {
+fn random_calls_with_bucket_faults_match_a_local_directory() {
     let end = Instant::now() + Duration::from_secs(variable("YFS_TEST_SECONDS").unwrap_or(0));
     for seed in variable("YFS_TEST_SEED").unwrap_or(1).. {
-        let Some(test) = Disturbed::start("1") else { return };
+        let Some(test) = ProxiedStore::start("1") else { return };
         run(&test.cluster, Some(&test.proxy), seed);
         assert_eq!(test.cluster.ask(&["check", "--data"]), "no errors\n");
         let counts = test.proxy.counts();

@@ -12,7 +12,7 @@ use rustix::io::Errno;
 use test_size::short_or_long;
 
 use crate::cluster::{Cluster, Mount};
-use crate::coherence::{at_once, with_mounts};
+use crate::coherence::{on_both_concurrently, with_mounts};
 
 /// Number of jobs per directory. A mount reloads the whole directory after each change by the other mount.
 const BATCH: usize = 50;
@@ -34,7 +34,7 @@ fn claim_all(
             let dirs = mounts.each_ref().map(|mount| mount.join(batch.to_string()));
             fs::create_dir(&dirs[0]).expect("created");
             (0..BATCH).try_for_each(|job| create(&dirs, job)).expect("created");
-            let [first, second] = at_once(&dirs, |dir| {
+            let [first, second] = on_both_concurrently(&dirs, |dir| {
                 let claim = |job| {
                     together.wait();
                     claim(dir, usize::from(dir == dirs[1]), job)
@@ -100,7 +100,7 @@ fn a_rename_fails_if_another_mount_has_done_it_between_its_two_lookups() {
 }
 
 #[test]
-fn a_rename_without_replacement_and_a_target_for_each_worker_claim_a_job_once() {
+fn renaming_with_noreplace_or_to_a_per_worker_name_claims_each_job_once() {
     let create = |[dir, _]: &[PathBuf; 2], job| fs::write(dir.join(format!("old-{job}")), "");
     claim_all(short_or_long(50, 500), create, |dir, worker, job| {
         let old = dir.join(format!("old-{job}"));

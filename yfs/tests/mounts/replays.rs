@@ -60,7 +60,7 @@ fn content(number: usize) -> Vec<u8> {
 }
 
 #[test]
-fn a_program_continues_after_a_cut_and_a_second_cut_during_the_replay() {
+fn an_application_survives_a_disconnect_and_a_second_one_during_the_replay() {
     const FILES: usize = 12;
     let Some(cluster) = Cluster::small() else { return };
     let mount = start(&cluster, &[]);
@@ -126,7 +126,7 @@ fn a_program_continues_after_a_cut_and_a_second_cut_during_the_replay() {
 }
 
 #[test]
-fn a_use_by_another_mount_ends_the_replay_and_the_mount_refuses_changes_until_it_is_acknowledged() {
+fn access_by_another_mount_aborts_the_replay_and_changes_fail_until_the_loss_is_acknowledged() {
     type Use = fn(&Path) -> io::Result<()>;
     let uses: [(Use, Option<&str>); 3] = [
         (|path| fs::read(path).map(drop), Some("old")),
@@ -182,7 +182,7 @@ fn a_use_by_another_mount_ends_the_replay_and_the_mount_refuses_changes_until_it
 }
 
 #[test]
-fn an_older_store_gets_replays_with_its_upgrade() {
+fn upgrading_an_older_store_enables_replays() {
     let Some(cluster) = old_store() else { return };
     let mount = start(&cluster, &["--errors", "continue"]);
     wait_until("the mount asks for the upgrade", || mount.log().contains("changes can be lost in an outage"));
@@ -206,7 +206,7 @@ fn an_older_store_gets_replays_with_its_upgrade() {
 }
 
 #[test]
-fn a_mount_that_is_stopped_during_a_cut_replays_its_log_before_it_ends() {
+fn a_mount_stopped_while_disconnected_replays_its_log_before_exiting() {
     let Some(cluster) = Cluster::small() else { return };
     let mut mount = start(&cluster, &[]);
     mount.link.set_cut(true);
@@ -217,7 +217,7 @@ fn a_mount_that_is_stopped_during_a_cut_replays_its_log_before_it_ends() {
 }
 
 #[test]
-fn a_descriptor_whose_lock_has_ended_fails_until_it_is_closed() {
+fn a_descriptor_whose_lock_was_lost_fails_until_it_is_closed() {
     let Some(cluster) = Cluster::small() else { return };
     let mount = start(&cluster, &["--errors", "continue"]);
     let files = ["flock", "ofd", "posix", "posix", "flock", "unlocked"].map(|name| open(&mount.dir.join(name)));
@@ -259,7 +259,7 @@ fn a_descriptor_whose_lock_has_ended_fails_until_it_is_closed() {
 }
 
 #[test]
-fn pages_of_a_file_whose_lock_has_ended_are_a_loss_and_erase_no_change_of_the_next_holder() {
+fn pages_under_a_lost_lock_are_reported_as_lost_and_do_not_overwrite_the_next_holder() {
     // The file's name, the call that locks it, and which of its two descriptors is mapped.
     const CASES: [(&str, &str, usize); 3] = [("other", "flock", 1), ("posix", "lockf", 1), ("same", "flock", 0)];
     let Some(cluster) = Cluster::small() else { return };
@@ -313,7 +313,7 @@ fn pages_of_a_file_whose_lock_has_ended_are_a_loss_and_erase_no_change_of_the_ne
 }
 
 #[test]
-fn changes_under_a_write_lock_of_fcntl_are_stored_when_its_file_is_closed() {
+fn changes_under_an_fcntl_write_lock_are_stored_when_its_file_is_closed() {
     let Some(cluster) = Cluster::small() else { return };
     let mount = start(&cluster, &[]);
     let database = open(&mount.dir.join("own/database"));
@@ -327,7 +327,7 @@ fn changes_under_a_write_lock_of_fcntl_are_stored_when_its_file_is_closed() {
 }
 
 #[test]
-fn changes_under_a_write_lock_of_fcntl_are_stored_when_it_is_given_up() {
+fn changes_under_an_fcntl_write_lock_are_stored_when_it_is_released() {
     for next in [libc::F_UNLCK, libc::F_RDLCK] {
         let Some(cluster) = Cluster::small() else { return };
         let mount = start(&cluster, &[]);

@@ -182,7 +182,7 @@ fn a_claim_covers_each_name_of_its_file_and_no_ordinary_lock_file() {
 }
 
 #[test]
-fn a_file_with_the_suffix_of_sqlite_is_ordinary_without_a_database_beside_it() {
+fn a_file_with_the_sqlite_suffix_is_ordinary_if_no_database_is_next_to_it() {
     with_mounts("no-database", |[first, second]| {
         fs::create_dir(first.join("directory")).expect("created");
         for name in ["backup-shm", "directory-shm", "-shm"] {
@@ -203,7 +203,7 @@ fn start_with(package: &str, dir: &Path) -> Option<Python> {
 }
 
 /// Has the processes run a line concurrently. `own` is each one's number.
-fn run_at_once(processes: &mut [Python], line: &str) -> Vec<i32> {
+fn run_concurrently(processes: &mut [Python], line: &str) -> Vec<i32> {
     std::thread::scope(|scope| {
         let start = |(own, process): (usize, _)| {
             scope.spawn(move || Python::run(process, &format!("own = {own}; exec({line:?})")))
@@ -242,8 +242,8 @@ fn two_mounts_that_create_a_tdb_database_at_once_do_not_corrupt_it() {
         };
         for name in 0..5 {
             let connect = format!("db = tdb.Tdb('{name}.tdb', 0, tdb.DEFAULT, os.O_RDWR | os.O_CREAT)");
-            let results = run_at_once(&mut processes, &format!("{connect}\n{STORE}"));
-            assert_eq!(run_at_once(&mut processes, "db = None"), [0, 0]);
+            let results = run_concurrently(&mut processes, &format!("{connect}\n{STORE}"));
+            assert_eq!(run_concurrently(&mut processes, "db = None"), [0, 0]);
             let writers: Vec<usize> = (0..2).filter(|own| results[*own] == 0).collect();
             assert!(!writers.is_empty(), "{results:?}");
             assert_eq!(processes[0].run(&format!("{connect}; writers = {writers:?}; {CHECK}; db = None")), 0);
@@ -256,7 +256,7 @@ fn processes_on_one_mount_share_a_tdb_database_that_another_mount_then_reads() {
     with_mounts("tdb-one-mount", |[first, second]| {
         let Some(mut processes) = (0..3).map(|_| start_with("tdb", &first)).collect::<Option<Vec<_>>>() else { return };
         let connect = "db = tdb.Tdb('a.tdb', 0, tdb.DEFAULT, os.O_RDWR | os.O_CREAT)";
-        assert_eq!(run_at_once(&mut processes, &format!("{connect}\n{STORE}")), [0; 3]);
+        assert_eq!(run_concurrently(&mut processes, &format!("{connect}\n{STORE}")), [0; 3]);
         fs::read(second.join("a.tdb")).expect("a backup can read it");
         for process in processes {
             process.run_to_end();
@@ -286,7 +286,7 @@ fn files_that_only_resemble_those_of_tdb_or_berkeley_db_are_ordinary() {
 }
 
 #[test]
-fn a_region_of_berkeley_db_cannot_be_deleted_while_another_mount_uses_it() {
+fn a_berkeley_db_region_cannot_be_deleted_while_another_mount_uses_it() {
     with_mounts("regions", |[first, second]| {
         let [_own, foreign] = ["__db.001", "__db.002"].map(|name| open(&first.join(name)));
         assert_eq!(rustix::fs::unlink(first.join("__db.001")), Ok(()));
@@ -316,7 +316,7 @@ fn berkeley_db_on_a_second_mount_waits_until_the_first_has_closed_its_environmen
         rival.is_finished() || second.log().contains("/__db.001 is in use on another mount")
     });
     assert!(!rival.is_finished(), "both mounts have used the environment");
-    assert_eq!(run_at_once(&mut holders, &format!("{STORE}\n{CLOSE}")), [0, 0]);
+    assert_eq!(run_concurrently(&mut holders, &format!("{STORE}\n{CLOSE}")), [0, 0]);
     assert_eq!(rival.join().expect("it ends"), [0; 4]);
     assert_eq!(holders[0].run(&format!("{CONNECT}; writers = range(3); {CHECK}")), 0);
 }

@@ -47,13 +47,13 @@ fn a_write_that_takes_longer_than_the_timeout_fails_on_neither_mount() {
 
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
-fn a_hundred_small_files_and_a_large_one_pass_a_link_of_1_mbit() {
+fn a_hundred_small_files_and_a_large_one_transfer_over_a_1_mbit_link() {
     copy(1000, 0, &[&[48_000; 100][..], &[8 << 20]].concat());
 }
 
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
-fn a_large_file_is_read_over_256_kbit() {
+fn a_large_file_can_be_read_over_a_256_kbit_link() {
     let Some(cluster) = Cluster::small() else { return };
     let slow = Mount::start(&cluster, "slow", &[]);
     let data = repeated("text", 1 << 20);
@@ -64,7 +64,7 @@ fn a_large_file_is_read_over_256_kbit() {
 
 #[test]
 #[ignore = "slow, so tests/scripts/long runs it"]
-fn a_mount_whose_slow_uploads_are_refused_gives_way() {
+fn a_mount_whose_slow_uploads_are_rejected_yields_to_other_mounts() {
     let Some(cluster) = can_mount().then(|| Cluster::without_bucket(&["--replicas", "1", "--mounts", "1"])) else {
         return;
     };

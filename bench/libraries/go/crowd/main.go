@@ -21,7 +21,7 @@ import (
 )
 
 // Timeout for connecting and for acquiring.
-const answerMax = 120 * time.Second
+const callTimeout = 120 * time.Second
 
 type holder struct {
 	number int
@@ -44,7 +44,7 @@ func main() {
 		log.Fatal("usage: crowd CLIENTS LEASE_MS SPACING_US GRACE_MS")
 	}
 	config := plumeria.Config{
-		Lease: time.Duration(leaseMs) * time.Millisecond, ConnectTimeout: answerMax, Logf: func(string, ...any) {},
+		Lease: time.Duration(leaseMs) * time.Millisecond, ConnectTimeout: callTimeout, Logf: func(string, ...any) {},
 	}
 	var all, holders []*holder
 	for number := 0; number < clients; number++ {
@@ -81,7 +81,7 @@ func main() {
 }
 
 func (h *holder) acquire(prefix string, options ...plumeria.Option) (*plumeria.Guard, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), answerMax)
+	ctx, cancel := context.WithTimeout(context.Background(), callTimeout)
 	defer cancel()
 	return h.client.Acquire(ctx, fmt.Sprintf("%s/%d-%d", prefix, os.Getpid(), h.number), options...)
 }

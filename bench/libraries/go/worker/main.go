@@ -34,7 +34,7 @@ func main() {
 	var step func()
 	passes := work == "waiter" || work == "revoke"
 	if passes {
-		step = passing(system, endpoints, work == "revoke")
+		step = prepareLockHandoff(system, endpoints, work == "revoke")
 	} else {
 		step = stepOf(connect(system, endpoints, work == "fenced"), work)
 	}
@@ -44,9 +44,9 @@ func main() {
 		case passes:
 			fmt.Println(timeOnce(step, end))
 		case work == "failover":
-			fmt.Println(slices.Max(times(step, end)))
+			fmt.Println(slices.Max(timeRepeatedly(step, end)))
 		case tasks == 1:
-			each := times(step, end)
+			each := timeRepeatedly(step, end)
 			// The last step finished after the deadline.
 			fmt.Println(len(each)-1, strings.Trim(fmt.Sprint(each), "[]"))
 		default:
@@ -110,8 +110,8 @@ func count(step func(), tasks int, end time.Time) uint64 {
 	return steps.Load()
 }
 
-// times repeats the step at least once, and returns the time of each repetition in µs.
-func times(step func(), end time.Time) (each []int64) {
+// timeRepeatedly repeats the step at least once, and returns the time of each repetition in µs.
+func timeRepeatedly(step func(), end time.Time) (each []int64) {
 	for began := time.Now(); len(each) == 0 || began.Before(end); began = time.Now() {
 		step()
 		each = append(each, time.Since(began).Microseconds())

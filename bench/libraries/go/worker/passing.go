@@ -31,8 +31,8 @@ func newMutex(system string, endpoints []string, caching plumeria.Caching) mutex
 	return mutex{lock, sync.OnceValue(func() error { return guard.Release() })}
 }
 
-// passing prepares two clients, and returns a function that passes the lock from one to the other, once.
-func passing(system string, endpoints []string, isCached bool) func() {
+// prepareLockHandoff prepares two clients, and returns a function that passes the lock from one to the other, once.
+func prepareLockHandoff(system string, endpoints []string, isCached bool) func() {
 	other := newMutex(system, endpoints, plumeria.NeverCache)
 	if isCached {
 		idle := newMutex(system, endpoints, plumeria.AlwaysCache)
@@ -54,5 +54,5 @@ func timeOnce(step func(), end time.Time) int64 {
 	if time.Until(end) <= 0 {
 		return 0
 	}
-	return times(step, time.Now())[0]
+	return timeRepeatedly(step, time.Now())[0]
 }

@@ -224,7 +224,7 @@ func (d *driver) executeOnAcquisition(command, id string) (string, error) {
 var modes = map[string]plumeria.Mode{"exclusive": plumeria.Exclusive, "shared": plumeria.Shared}
 
 func (d *driver) acquire(id, name, timeout string, option plumeria.Option) (string, error) {
-	ctx, cancel := within(timeout)
+	ctx, cancel := contextWithTimeout(timeout)
 	defer cancel()
 	acquire := d.client.Acquire
 	if timeout == "0" {
@@ -239,7 +239,7 @@ func (d *driver) acquire(id, name, timeout string, option plumeria.Option) (stri
 }
 
 func (d *driver) acquireAll(id, timeout string, names []string) (answer string, err error) {
-	ctx, cancel := within(timeout)
+	ctx, cancel := contextWithTimeout(timeout)
 	defer cancel()
 	locks := map[string]plumeria.Mode{}
 	for _, name := range names {
@@ -259,7 +259,7 @@ func (d *driver) acquireAll(id, timeout string, names []string) (answer string, 
 }
 
 func (d *driver) acquirePermit(id string, semaphore plumeria.Semaphore, timeout string) (string, error) {
-	ctx, cancel := within(timeout)
+	ctx, cancel := contextWithTimeout(timeout)
 	defer cancel()
 	acquire := semaphore.Acquire
 	if timeout == "0" {
@@ -368,7 +368,7 @@ func failure(err error) string {
 	return "error " + text
 }
 
-func within(timeout string) (context.Context, context.CancelFunc) {
+func contextWithTimeout(timeout string) (context.Context, context.CancelFunc) {
 	if timeout == "-1" || timeout == "0" {
 		return context.WithCancel(context.Background())
 	}

@@ -7,8 +7,8 @@ import (
 	"testing/synctest"
 )
 
-// piped returns a connection and the member's end of it.
-func piped(t *testing.T) (*Conn, net.Conn) {
+// pipeConn returns a connection and the member's end of it.
+func pipeConn(t *testing.T) (*Conn, net.Conn) {
 	near, far := net.Pipe()
 	c := newConn("", near)
 	c.reader = bufio.NewReader(near)
@@ -17,7 +17,7 @@ func piped(t *testing.T) (*Conn, net.Conn) {
 	return c, far
 }
 
-func awaitEndOfWriter(t *testing.T, c *Conn) {
+func awaitWriterExit(t *testing.T, c *Conn) {
 	t.Helper()
 	synctest.Wait()
 	c.mu.Lock()
@@ -27,9 +27,9 @@ func awaitEndOfWriter(t *testing.T, c *Conn) {
 	}
 }
 
-func TestConcurrentCallsAreWrittenOnceAndThenTheWriterEnds(t *testing.T) {
+func TestConcurrentCallsAreWrittenOnceAndThenTheWriterExits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, member := piped(t)
+		c, member := pipeConn(t)
 		seen := map[string]bool{}
 		for calls := 1; calls <= 30; calls++ {
 			for i := range calls {
@@ -42,14 +42,14 @@ func TestConcurrentCallsAreWrittenOnceAndThenTheWriterEnds(t *testing.T) {
 				}
 				seen[string(frame)] = true
 			}
-			awaitEndOfWriter(t, c)
+			awaitWriterExit(t, c)
 		}
 	})
 }
 
-func TestAWakeDuringBeforeWriteCausesAnotherCallOfIt(t *testing.T) {
+func TestAWakeDuringBeforeWriteCallsItAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, _ := piped(t)
+		c, _ := pipeConn(t)
 		calls := 0
 		c.BeforeWrite(func() []chan struct{} {
 			if calls++; calls == 1 {
@@ -58,7 +58,7 @@ func TestAWakeDuringBeforeWriteCausesAnotherCallOfIt(t *testing.T) {
 			return nil
 		})
 		c.Wake()
-		if awaitEndOfWriter(t, c); calls != 2 {
+		if awaitWriterExit(t, c); calls != 2 {
 			t.Fatalf("got %d calls, want 2", calls)
 		}
 	})

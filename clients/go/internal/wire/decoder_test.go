@@ -20,7 +20,7 @@ func answerVectors(t testing.TB) (some []vector) {
 	return some
 }
 
-func TestAnAnswerThatIsCutOrHasFurtherBytesIsMalformed(t *testing.T) {
+func TestATruncatedResponseOrOneWithTrailingBytesIsMalformed(t *testing.T) {
 	for _, v := range answerVectors(t) {
 		body := v.frame[4:]
 		wrong := [][]byte{append(slices.Clip(body), 0)}
@@ -103,7 +103,7 @@ func FuzzAnswers(f *testing.F) {
 	})
 }
 
-func TestNumbersOfAllSizesAreGroupsOfSevenBits(t *testing.T) {
+func TestIntegersOfAllSizesAreEncodedAsVarints(t *testing.T) {
 	random := rand.New(rand.NewPCG(2, 0))
 	for range 5000 {
 		n := Uint128{random.Uint64() >> random.IntN(65), random.Uint64() >> random.IntN(128)}

@@ -110,7 +110,7 @@ func (c *Conn) greet(wanted MemberSet, config *tls.Config, early func(*Conn)) (e
 			"is current, and was issued by this cluster's CA", ErrTLS, alert.Err)
 	} else if config != nil && errors.Is(err, ErrTLS) {
 		return fmt.Errorf("%w: the member received unencrypted data; %s", ErrTLS, noTermination)
-	} else if config != nil && isEnd(err) {
+	} else if config != nil && isDisconnect(err) {
 		return fmt.Errorf("%w; %s", err, passThrough)
 	}
 	return err
@@ -142,7 +142,7 @@ func (e *readError) Error() string {
 
 func (e *readError) Unwrap() error { return e.cause }
 
-func isEnd(err error) bool {
+func isDisconnect(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.As(err, new(syscall.Errno))
 }
 
@@ -153,7 +153,7 @@ func handshakeError(err error) error {
 	case errors.As(err, new(tls.RecordHeaderError)):
 		// A member without TLS would not respond at all.
 		return fmt.Errorf("%w: the server does not speak TLS; %s", ErrTLS, noHTTP)
-	case isEnd(err):
+	case isDisconnect(err):
 		return errors.New("the connection closed during the TLS handshake; check that the member is running " +
 			"with TLS (a load balancer may be full, or have no healthy member)")
 	case strings.HasSuffix(err.Error(), "error decoding message"):

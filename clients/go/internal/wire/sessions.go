@@ -132,8 +132,8 @@ func Close(session uint64) Call[struct{}] {
 	return Call[struct{}]{method: methodClose, encode: func(e *encoder) { e.uint(session) }}
 }
 
-// one reads the length of a list that must have exactly one element, because the client asked about one session.
-func (d *decoder) one() {
+// expectOneElement reads the length of a list that must have exactly one element, because the client asked about one session.
+func (d *decoder) expectOneElement() {
 	if n := d.length(); n != 1 {
 		d.fail("a request for one session got %d responses", n)
 	}
@@ -147,7 +147,7 @@ func Attach(session uint64, nonce Uint128) Call[bool] {
 		e.uint128(nonce)
 	}
 	decode := func(d *decoder) bool {
-		d.one()
+		d.expectOneElement()
 		return d.bool()
 	}
 	return Call[bool]{method: methodAttach, encode: encode, decode: decode}
@@ -177,7 +177,7 @@ func Renew(session, stamp, floor uint64) Call[Renewed] {
 		e.uint(floor)
 	}
 	decode := func(d *decoder) (r Renewed) {
-		d.one()
+		d.expectOneElement()
 		if r.Session = d.uint(); d.bool() {
 			r.Refusal = readRefusal(d)
 		} else {
@@ -187,7 +187,7 @@ func Renew(session, stamp, floor uint64) Call[Renewed] {
 		}
 		r.Spread = d.milliseconds()
 		r.IsCrowded = d.bool()
-		if d.one(); d.bool() {
+		if d.expectOneElement(); d.bool() {
 			version := d.uint()
 			r.WaitsVersion = &version
 		}

@@ -11,7 +11,7 @@ var secret = Secret{240, 241, 242, 243, 244, 245, 246, 247, 248, 249, 250, 251, 
 
 func anyName(string) error { return nil }
 
-func TestATicketHasTheTextOfTheProtocol(t *testing.T) {
+func TestATicketsTextMatchesTheProtocol(t *testing.T) {
 	text := Ticket{Cluster{0x0f0e0d0c0b0a0908, 0x0706050403020100}, secret, "orders/42"}.Text()
 	if text != "plt1_AAECAwQFBgcICQoLDA0OD_Dx8vP09fb3-Pn6-_z9_v9vcmRlcnMvNDJ2GYgi" {
 		t.Fatal(text)
@@ -21,7 +21,7 @@ func TestATicketHasTheTextOfTheProtocol(t *testing.T) {
 	}
 }
 
-func TestATicketSurvivesSpacesAroundItAndNoOtherChange(t *testing.T) {
+func TestATicketToleratesSurroundingSpacesButNoOtherChange(t *testing.T) {
 	random, letters := rand.New(rand.NewPCG(13, 0)), []rune("a/ ö€🔒")
 	for range 3000 {
 		ticket := Ticket{Cluster: Cluster{random.Uint64(), random.Uint64()}}

@@ -47,8 +47,8 @@ func erased[T any](call Call[T]) anyCall {
 	}}
 }
 
-// onlyChecking sets the last argument of set_mark, to match its test vector.
-func onlyChecking(call anyCall) anyCall {
+// withCheckOnly sets the last argument of set_mark, to match its test vector.
+func withCheckOnly(call anyCall) anyCall {
 	call.frame[len(call.frame)-1] = 1
 	return call
 }
@@ -77,7 +77,7 @@ var calls = map[string]anyCall{
 	"fetch_mail":       erased(FetchMail([]uint64{5, 128})),
 	"is_in_use":        erased(IsInUse(session, []Wanted{{"a", Exclusive}, {"b", Shared}})),
 	"publish":          erased(Publish(write, "10.0.0.7:80")),
-	"set_mark":         onlyChecking(erased(SetMark(write, from, until, started))),
+	"set_mark":         withCheckOnly(erased(SetMark(write, from, until, started))),
 	"renew_waits":      erased(Renew(session, 9, 128)),
 	"list_waits":       erased(ListWaits(session)),
 	"begin_run":        erased(BeginRun(write, from, until, started, true)),
@@ -197,7 +197,7 @@ func vectorsIn(t testing.TB, file string) (all []vector) {
 	return all
 }
 
-func TestCallsAndAnswersHaveTheBytesOfTheRustTypes(t *testing.T) {
+func TestCallsAndResponsesMatchTheRustTestVectors(t *testing.T) {
 	all := vectors(t)
 	if len(all) != len(calls)+len(answers)+1 {
 		t.Errorf("%d vectors for %d calls and %d answers", len(all), len(calls), len(answers))

@@ -16,29 +16,29 @@ use super::{Error, Events, Held, Mutex, ProcessLocal, Purpose, Request, Revocati
 pub struct Client {
     settings: Arc<Settings>,
     /// Only the host language's threads lock this mutex, so it is unlocked in a forked child.
-    local: Mutex<ProcessLocal<Local>>,
+    local: Mutex<ProcessLocal<ProcessState>>,
     /// Stays set in a forked child.
     is_closed: AtomicBool,
 }
 
 /// The part of a client that belongs to one process (B1).
-struct Local {
+struct ProcessState {
     sessions: Arc<Sessions>,
     revocations: Revocations,
     events: Events,
 }
 
-impl Local {
+impl ProcessState {
     fn new(settings: &Arc<Settings>) -> Self {
         let (hook, revocations) = revocations::queue();
         let events = Events::default();
         let sessions =
             Sessions::new(Arc::clone(settings), settings.has_revoke_hook().then_some(hook), events.listener());
-        Local { sessions: Arc::new(sessions), revocations, events }
+        ProcessState { sessions: Arc::new(sessions), revocations, events }
     }
 }
 
-impl Drop for Local {
+impl Drop for ProcessState {
     fn drop(&mut self) {
         self.events.end();
     }
@@ -48,16 +48,16 @@ impl Client {
     /// Creates a client, without opening a session or starting a thread.
     pub fn new(settings: Settings) -> Self {
         let settings = Arc::new(settings);
-        let local = Mutex::new(ProcessLocal::new(Local::new(&settings)));
+        let local = Mutex::new(ProcessLocal::new(ProcessState::new(&settings)));
         Client { settings, local, is_closed: AtomicBool::new(false) }
     }
 
-    fn with_local<T>(&self, read: impl FnOnce(&Local) -> T) -> T {
+    fn with_process_state<T>(&self, read: impl FnOnce(&ProcessState) -> T) -> T {
         let mut slot = self.local.lock();
         if let Some(local) = slot.get() {
             return read(local);
         }
-        let local = Local::new(&self.settings);
+        let local = ProcessState::new(&self.settings);
         if self.is_closed.load(Ordering::Relaxed) {
             local.sessions.refuse_calls();
             local.events.end();
@@ -69,7 +69,7 @@ impl Client {
     }
 
     fn sessions(&self) -> Arc<Sessions> {
-        self.with_local(|local| Arc::clone(&local.sessions))
+        self.with_process_state(|local| Arc::clone(&local.sessions))
     }
 
     /// See [`Sessions::connect`].
@@ -126,12 +126,12 @@ impl Client {
 
     /// The locks in this process that are waiting for the revoke hook.
     pub fn revocations(&self) -> Revocations {
-        self.with_local(|local| local.revocations.clone())
+        self.with_process_state(|local| local.revocations.clone())
     }
 
     /// The session events in this process.
     pub fn events(&self) -> Events {
-        self.with_local(|local| local.events.clone())
+        self.with_process_state(|local| local.events.clone())
     }
 
     /// The events for the application's listener in this process. See [`Settings::with_listener`].

@@ -25,7 +25,9 @@ impl Sessions {
     /// Acquires a single lock if it is cached and free, with no outage grace period. Never waits.
     pub fn acquire_cached(&self, request: &Request, purpose: Purpose) -> Option<Held> {
         let ([(name, mode)], None) = (request.locks.as_slice(), request.max_hold) else { return None };
-        let guard = self.with_open(|session| session.caching(request.cache).acquire_if_cached(name.as_str(), *mode))?;
+        let guard = self.with_open(|session| {
+            session.client_for_cache_option(request.cache).acquire_if_cached(name.as_str(), *mode)
+        })?;
         let held = Held::new(Hold::Lock(guard), Duration::ZERO, Arc::clone(&self.sections));
 
         // A stale critical section may be in the way, and only `acquire` can wait for it (C11).
@@ -86,28 +88,28 @@ impl Sessions {
     ) -> Result<Vec<Held>, Error> {
         let WaitLimits { wait, started, grace, .. } = *limits;
         loop {
-            let client = session.caching(request.cache);
+            let client = session.client_for_cache_option(request.cache);
             // With a ticket, a claim runs concurrently with the ordinary acquire. If the claim succeeds first, the
             // acquire is dropped at the end of this scope, and so leaves the queue.
             let (guards, is_claimed) = {
                 // These futures send no request until they are awaited.
                 let acquire = pin!(locks(client, &request.locks, wait, started));
                 let acquire = pin!(claim_or(client, ticket, acquire));
-                if !purpose.passes_stale_sections() {
-                    self.after_stale_sections(&request.locks, wait, started, warning).await?;
+                if !purpose.bypasses_stale_sections() {
+                    self.wait_for_stale_sections(&request.locks, wait, started, warning).await?;
 
                     // Another of this client's critical sections can become stale during the wait and delay this
                     // acquire. `after_losses` adds no wait of its own. It calls the closure once the lease has run out,
                     // and again whenever the lease changes.
                     let warn_of_stale_section = || {
-                        self.warn_if_excluded(&request.locks, warning);
+                        self.warn_on_stale_conflict(&request.locks, warning);
                     };
                     after_losses(&session.client, warn_of_stale_section, acquire).await?
                 } else {
                     // A nested critical section or a manual guard may be inside a stale critical section. The session
                     // normally keeps the lock for that section, so a plain acquire could wait forever. `passing` lifts
                     // that rule for the duration of the acquire.
-                    self.passing(&session, &request.locks, acquire).await?
+                    self.bypass_stale_sections(&session, &request.locks, acquire).await?
                 }
             };
 
@@ -141,7 +143,7 @@ impl Sessions {
         }
 
         // Another critical section may have lost one of the locks since the check that preceded the request.
-        purpose.passes_stale_sections() || self.excluding(&request.locks).is_none()
+        purpose.bypasses_stale_sections() || self.find_stale_conflict(&request.locks).is_none()
     }
 
     /// Like [`Sessions::acquire`], for a manual guard on a single lock. The result is not a [`Held`], so it has no
@@ -156,8 +158,8 @@ impl Sessions {
         let locks = &[(LockName::new(name).map_err(Error::invalid)?, mode)];
         let limits = WaitLimits::new(wait, Duration::ZERO);
         let attempt = |session: Arc<Session>| async move {
-            let acquire = pin!(self::locks(session.caching(cache), locks, wait, limits.started));
-            Ok(self.passing(&session, locks, acquire).await?.remove(0))
+            let acquire = pin!(self::locks(session.client_for_cache_option(cache), locks, wait, limits.started));
+            Ok(self.bypass_stale_sections(&session, locks, acquire).await?.remove(0))
         };
         let call = pin!(self.call_within(limits, attempt));
         let guard = self.observe(locks, Kind::Lock, call, |_| &[]).await;
@@ -195,11 +197,11 @@ impl Sessions {
         let request = &Request { locks: vec![(ticket.name().clone(), Mode::Exclusive)], cache, max_hold };
         let warning = &Once::new();
         let attempt = |session: Arc<Session>| async move {
-            if !purpose.passes_stale_sections() {
-                let admitted = pin!(self.after_stale_sections(&request.locks, wait, started, warning));
+            if !purpose.bypasses_stale_sections() {
+                let admitted = pin!(self.wait_for_stale_sections(&request.locks, wait, started, warning));
                 self.unless_stuck(&request.locks, purpose, wait, session.client.lease(), admitted).await?;
             }
-            let guard = claim_within(session.caching(cache), ticket, &limits).await?;
+            let guard = claim_within(session.client_for_cache_option(cache), ticket, &limits).await?;
             Ok(self.hold(Hold::Lock(guard), &session, max_hold, grace)?.claimed(true))
         };
         let held = self.call_within(limits.with_ticket(), attempt).await.map_err(|error| request.named(error))?;

@@ -30,12 +30,12 @@ impl Sessions {
     {
         let caller = Caller { sessions: self, wait: limits.wait };
         let attempt = |session| call(session).map_err(|error| classify(error, limits.wait));
-        across_sessions(&caller, limits.for_outages(), attempt).await
+        across_sessions(&caller, limits.outage_limit(), attempt).await
     }
 }
 
 fn classify(error: Error, wait: Wait) -> AttemptError<Error> {
-    if error.is_end_of_session() {
+    if error.is_session_ended() {
         AttemptError::SessionEnded
     } else if wait == Wait::Try && error.kind() == ErrorKind::Unavailable {
         // Any other call waits out an outage within its attempt.

@@ -63,10 +63,10 @@ pub enum Loss {
 impl Loss {
     /// Returns the name in snake case.
     pub fn as_str(self) -> &'static str {
-        self.words().0
+        self.code_and_description().0
     }
 
-    fn words(self) -> (&'static str, &'static str) {
+    fn code_and_description(self) -> (&'static str, &'static str) {
         match self {
             Loss::Released => ("released", "it was released"),
             Loss::MaxHold => ("max_hold", "its maximum hold time has expired"),
@@ -138,7 +138,7 @@ impl Error {
         self.kind == ErrorKind::Unavailable || self.is_outage
     }
 
-    pub(super) fn is_end_of_session(&self) -> bool {
+    pub(super) fn is_session_ended(&self) -> bool {
         matches!(self.kind, ErrorKind::Lost | ErrorKind::Closed)
     }
 
@@ -220,7 +220,12 @@ impl Error {
             Loss::MaxHold => MAX_HOLD_REMEDY,
             _ => "",
         };
-        Error::invalid_acquisition(name, is_permit, loss, format_args!("is lost: {}{remedy}", loss.words().1))
+        Error::invalid_acquisition(
+            name,
+            is_permit,
+            loss,
+            format_args!("is lost: {}{remedy}", loss.code_and_description().1),
+        )
     }
 
     /// The error for an acquisition that has lasted longer than `max_hold`.
@@ -247,7 +252,7 @@ impl Error {
 
     /// Adds the last rejection that the client received, if any, to the error for an acquisition whose lease has
     /// expired.
-    pub(crate) fn with_last_refusal(self, cluster: Option<&ClusterIdentity>) -> Self {
+    pub(crate) fn with_last_rejection(self, cluster: Option<&ClusterIdentity>) -> Self {
         if self.loss == Some(Loss::LeaseEnded)
             && let Some(refusal) = cluster.and_then(ClusterIdentity::last_refusal)
         {
@@ -276,17 +281,17 @@ impl Error {
 
     /// Prefixes the message with the name of a lock, semaphore or job.
     pub(crate) fn about(self, name: &LockName) -> Self {
-        self.about_set(name, 0)
+        self.with_set_prefix(name, 0)
     }
 
     /// Prefixes the message with the first name in a lock set and the number of other names.
-    pub(crate) fn about_set(self, first: &LockName, others: usize) -> Self {
+    pub(crate) fn with_set_prefix(self, first: &LockName, others: usize) -> Self {
         let others = if others == 0 { String::new() } else { format!(" and {others} more") };
         Error { message: format!("'{first}'{others}: {self}"), name: Some(first.clone()), ..self }
     }
 
     /// Changes the kind if the cause is a limit. Members report most limits only in the text of a generic rejection.
-    fn or_limit(self, is_limit: bool) -> Self {
+    fn as_limit_if(self, is_limit: bool) -> Self {
         if !is_limit {
             return self;
         }
@@ -323,7 +328,7 @@ impl From<ConnectError> for Error {
         };
         let is_data_lost = matches!(&error, ConnectError::NoPrimary { tried, .. } if tried.iter().any(|it| it.cause == Cause::DataLost));
         let is_outage = error.is_outage();
-        let error = Error::new(kind, error).or_limit(is_limit);
+        let error = Error::new(kind, error).as_limit_if(is_limit);
         let error = Error { may_pass: is_outage && error.kind == ErrorKind::Unavailable, is_data_lost, ..error };
         if error.may_pass { error.with_connect_remedy() } else { error }
     }
@@ -358,7 +363,7 @@ impl From<QueryError> for Error {
             }
             _ => false,
         };
-        Error::new(kind, error).or_limit(is_limit)
+        Error::new(kind, error).as_limit_if(is_limit)
     }
 }
 
@@ -431,7 +436,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_refusal_has_its_specified_class() {
+    fn each_rejection_has_its_specified_class() {
         let lines = include_str!("../../../../spec/errors.txt").lines();
         let examples: Vec<&str> = lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect();
         assert!(!examples.is_empty());

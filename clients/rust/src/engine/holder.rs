@@ -50,13 +50,13 @@ impl Sessions {
         match (acquired, wait) {
             // Boxing keeps the acquire's future small.
             (Err(error), Wait::AtMost(timeout)) if error.is_in_use() && timeout >= TIMEOUT_MIN => {
-                Err(Box::pin(self.name_holder(error, awaited, timeout.min(LOOKUP_MAX))).await)
+                Err(Box::pin(self.add_holder_to_error(error, awaited, timeout.min(LOOKUP_MAX))).await)
             }
             (acquired, _) => acquired,
         }
     }
 
-    async fn name_holder(&self, error: Error, awaited: Awaited<'_>, limit: Duration) -> Error {
+    async fn add_holder_to_error(&self, error: Error, awaited: Awaited<'_>, limit: Duration) -> Error {
         let Some(Blockers { name, mut holders }) = self.find_blockers(awaited, limit).await else { return error };
 
         let is_set = matches!(awaited, Awaited::Locks([_, _, ..]));

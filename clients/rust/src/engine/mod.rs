@@ -47,7 +47,7 @@ pub use queue::Queue;
 pub use request::{Request, WaitLimits, outage_grace};
 pub(crate) use session::Session;
 pub use sessions::{Hook, Sessions};
-pub(crate) use settings::OF_TEST_CLUSTER;
+pub(crate) use settings::TEST_CLUSTER_CREDENTIALS;
 pub use settings::{Options, Settings, duration, duration_between};
 pub use stale_sections::Purpose;
 pub use status::{Event, EventKind, Listener, State};

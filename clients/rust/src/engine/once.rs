@@ -16,7 +16,7 @@ use super::{Error, EventKind, Held, Purpose, Sessions, Wait, WaitLimits};
 use crate::listener::Kind;
 
 /// The warning for a job that is blocked by another schedule.
-const OTHER_SCHEDULE: &str = "the job was skipped, because a job with the same name has already run on a \
+const OTHER_SCHEDULE_WARNING: &str = "the job was skipped, because a job with the same name has already run on a \
     different schedule; give each job its own name, or run 'lockctl delete-mark' if you changed its period or offset";
 
 /// Returns the period between two times in ms since 1970.
@@ -97,7 +97,7 @@ impl Sessions {
                 let is_other_overlapping_period =
                     mark.period != job.period && mark.period.from_ms() < job.period.until_ms();
                 if is_regular && is_other_overlapping_period {
-                    self.reporter.report(EventKind::Blocked, format_args!("'{}': {OTHER_SCHEDULE}", job.name));
+                    self.reporter.report(EventKind::Blocked, format_args!("'{}': {OTHER_SCHEDULE_WARNING}", job.name));
                 }
                 Ok(Turn::Done(mark))
             }
@@ -128,11 +128,11 @@ impl Sessions {
         grace: Duration,
     ) -> Result<(Arc<Session>, Result<Once, OnceError>), Error> {
         let lock = [(job.name.clone(), Mode::Exclusive)];
-        let may_pass = purpose.passes_stale_sections();
+        let may_pass = purpose.bypasses_stale_sections();
         if !may_pass {
             // A stale critical section counts as a run that is still active.
             let warning = std::sync::Once::new();
-            let is_excluded = self.after_stale_sections(&lock, Wait::Try, Instant::now(), &warning).await.is_err();
+            let is_excluded = self.wait_for_stale_sections(&lock, Wait::Try, Instant::now(), &warning).await.is_err();
             if is_excluded {
                 self.check_not_closed()?;
                 return Ok((session, Ok(Once::Active(None))));
@@ -141,10 +141,10 @@ impl Sessions {
 
         let retry = if job.retry { Retry::AfterFailure } else { Retry::Never };
         let request = RunRequest::new(job.period, retry).reporting_end().with_outage_grace(grace);
-        let call = Box::pin(session.caching(Some(false)).run_once_with(job.name.as_str(), request));
+        let call = Box::pin(session.client_for_cache_option(Some(false)).run_once_with(job.name.as_str(), request));
         // During the call, the session does not keep these locks for their stale critical sections.
         let passed_locks: &[_] = if may_pass { &lock } else { &[] };
-        let answer = self.passing(&session, passed_locks, call).await;
+        let answer = self.bypass_stale_sections(&session, passed_locks, call).await;
         match answer {
             Err(OnceError::Acquire(error)) => Err(wait_error(Wait::Try, error)),
             answer => Ok((session, answer)),
@@ -160,9 +160,9 @@ impl Sessions {
         }
 
         let mut may_begin = held.keep_for_section(|section| !section.is_lost());
-        if may_begin && !purpose.passes_stale_sections() {
+        if may_begin && !purpose.bypasses_stale_sections() {
             // Another critical section may have lost the lock since the check that preceded the request.
-            may_begin = self.excluding(&[(job.name.clone(), Mode::Exclusive)]).is_none();
+            may_begin = self.find_stale_conflict(&[(job.name.clone(), Mode::Exclusive)]).is_none();
         }
         if may_begin {
             return Ok(());

@@ -64,7 +64,7 @@ impl Request {
     /// Prefixes an error's message with the lock names.
     pub(crate) fn named(&self, error: Error) -> Error {
         match self.locks.split_first() {
-            Some(((first, _), others)) => error.about_set(first, others.len()),
+            Some(((first, _), others)) => error.with_set_prefix(first, others.len()),
             None => error,
         }
     }
@@ -92,7 +92,7 @@ impl WaitLimits {
         if self.wait == Wait::Unlimited { WaitLimits { search: self.search.max(TRANSFER_MAX), ..self } } else { self }
     }
 
-    pub(super) fn for_outages(self) -> OutageLimit {
+    pub(super) fn outage_limit(self) -> OutageLimit {
         match self.wait {
             Wait::AtMost(limit) => OutageLimit::deadline(self.started, limit),
             Wait::Try => OutageLimit::total(self.started, self.grace),

@@ -46,7 +46,7 @@ impl Session {
 
     /// The handle for a request with this `cache` option (C1).
     #[inline]
-    pub(crate) fn caching(&self, cache: Option<bool>) -> &LockClient {
+    pub(crate) fn client_for_cache_option(&self, cache: Option<bool>) -> &LockClient {
         match cache {
             None => &self.usual,
             Some(true) => &self.client,

@@ -227,7 +227,7 @@ impl Sessions {
             self.timer.lock().take();
             self.reporter.report(EventKind::Closed, "the client is closed");
         }
-        unless_lost(closed)
+        ignore_session_lost(closed)
     }
 
     async fn close_after_sections(&self, session: &Session) -> Result<Result<(), CloseError>, Error> {
@@ -253,7 +253,11 @@ impl Sessions {
         let session = self.take();
         async move {
             let Some(session) = session else { return Ok(()) };
-            if flush { unless_lost(session.client.close().await) } else { Ok(session.client.abandon_now().await?) }
+            if flush {
+                ignore_session_lost(session.client.close().await)
+            } else {
+                Ok(session.client.abandon_now().await?)
+            }
         }
     }
 
@@ -269,7 +273,7 @@ impl Sessions {
     pub async fn lose_locks(&self) -> Result<(), Error> {
         let Some(session) = self.take() else { return Ok(()) };
         self.former.add(&session);
-        unless_lost(session.lose().await)
+        ignore_session_lost(session.lose().await)
     }
 
     /// Starts the timer thread on first use.
@@ -281,7 +285,7 @@ impl Sessions {
 }
 
 /// Ending a session that is already lost is not an error, because it has nothing to give back.
-fn unless_lost(ended: Result<(), CloseError>) -> Result<(), Error> {
+fn ignore_session_lost(ended: Result<(), CloseError>) -> Result<(), Error> {
     ended.or_else(|error| if error == CloseError::SessionLost { Ok(()) } else { Err(error.into()) })
 }
 

@@ -12,7 +12,7 @@ use wire::{ClientSettings, Pem, TlsSource};
 use super::Error;
 
 /// The credentials that test helpers use to override all environment variables. Their clusters do not use TLS.
-pub(crate) const OF_TEST_CLUSTER: &str = "test-cluster";
+pub(crate) const TEST_CLUSTER_CREDENTIALS: &str = "test-cluster";
 
 /// The arguments passed by the application. Times are in seconds.
 #[derive(Clone, Debug, Default)]
@@ -160,7 +160,8 @@ fn endpoints_and_tls(options: &Options, credentials: Option<&str>) -> Result<(Ve
     };
 
     // The environment variables may describe a real cluster, so a test cluster's client ignores them.
-    let mut settings = if credentials == Some(OF_TEST_CLUSTER) { given } else { given.complete(credentials)? };
+    let mut settings =
+        if credentials == Some(TEST_CLUSTER_CREDENTIALS) { given } else { given.complete(credentials)? };
     for (file, variable) in settings.files() {
         check_file(file)
             .map_err(|problem| format!("invalid TLS file ({variable} or the equivalent option): {problem}"))?;

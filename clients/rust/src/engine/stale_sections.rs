@@ -43,7 +43,7 @@ impl Purpose {
     }
 
     /// Whether the acquisition may begin while a stale critical section is running.
-    pub(super) fn passes_stale_sections(self) -> bool {
+    pub(super) fn bypasses_stale_sections(self) -> bool {
         matches!(self, Purpose::Guard | Purpose::NestedSection)
     }
 }
@@ -78,7 +78,7 @@ impl FormerLocks {
 
 impl Sessions {
     /// The locks with this name, from any session, under which critical sections are running.
-    pub(crate) fn blocked(&self, name: &LockName) -> impl Iterator<Item = OccupiedLock> + use<> {
+    pub(crate) fn with_running_sections(&self, name: &LockName) -> impl Iterator<Item = OccupiedLock> + use<> {
         let current = self.with_open(|session| occupied_lock(&session.client, name.as_str()));
         self.former.named(name).into_iter().chain(current)
     }
@@ -86,7 +86,7 @@ impl Sessions {
     /// Whether a critical section with an invalid guard is running under this lock. Only then does
     /// [`Purpose::NestedSection`] matter.
     pub fn has_stale_section(&self, name: &LockName) -> bool {
-        self.blocked(name).any(|lock| lock.has_invalid_section())
+        self.with_running_sections(name).any(|lock| lock.has_invalid_section())
     }
 
     /// The quick check for a critical section under a cached lock. If it fails, the section must take the slow path.
@@ -96,13 +96,15 @@ impl Sessions {
     }
 
     /// Returns one of these locks that has a conflicting stale critical section, together with the requested mode.
-    pub(super) fn excluding(&self, locks: &[(LockName, Mode)]) -> Option<(OccupiedLock, Mode)> {
-        locks.iter().find_map(|(name, mode)| Some((self.blocked(name).find(|lock| lock.excludes(*mode))?, *mode)))
+    pub(super) fn find_stale_conflict(&self, locks: &[(LockName, Mode)]) -> Option<(OccupiedLock, Mode)> {
+        locks
+            .iter()
+            .find_map(|(name, mode)| Some((self.with_running_sections(name).find(|lock| lock.excludes(*mode))?, *mode)))
     }
 
     /// Runs an acquire that passes stale critical sections. While it runs, the session does not keep any of these locks
     /// for such a section.
-    pub(super) async fn passing<T>(
+    pub(super) async fn bypass_stale_sections<T>(
         &self,
         session: &Session,
         locks: &[(LockName, Mode)],
@@ -136,15 +138,23 @@ impl Sessions {
                 return result;
             }
             // Even a stale reader can block a new reader, if a writer is queued between them.
-            if locks.iter().flat_map(|(name, _)| self.blocked(name)).any(|lock| lock.excludes(Mode::Exclusive)) {
+            if locks
+                .iter()
+                .flat_map(|(name, _)| self.with_running_sections(name))
+                .any(|lock| lock.excludes(Mode::Exclusive))
+            {
                 return Err(Error::new(ErrorKind::Timeout, STUCK));
             }
         }
     }
 
-    /// Like [`Sessions::excluding`], but also logs the first such lock for each critical section.
-    pub(super) fn warn_if_excluded(&self, locks: &[(LockName, Mode)], warning: &Once) -> Option<(OccupiedLock, Mode)> {
-        self.excluding(locks).inspect(|(lock, _)| warning.call_once(|| self.warn(lock.name(), IN_USE)))
+    /// Like [`Sessions::find_stale_conflict`], but also logs the first such lock for each critical section.
+    pub(super) fn warn_on_stale_conflict(
+        &self,
+        locks: &[(LockName, Mode)],
+        warning: &Once,
+    ) -> Option<(OccupiedLock, Mode)> {
+        self.find_stale_conflict(locks).inspect(|(lock, _)| warning.call_once(|| self.warn(lock.name(), IN_USE)))
     }
 
     fn warn(&self, name: &LockName, message: &str) {
@@ -155,14 +165,14 @@ impl Sessions {
     }
 
     /// Waits until no stale critical section conflicts with these locks.
-    pub(super) async fn after_stale_sections(
+    pub(super) async fn wait_for_stale_sections(
         &self,
         locks: &[(LockName, Mode)],
         wait: Wait,
         started: Instant,
         warning: &Once,
     ) -> Result<(), Error> {
-        while let Some((lock, mode)) = self.warn_if_excluded(locks, warning) {
+        while let Some((lock, mode)) = self.warn_on_stale_conflict(locks, warning) {
             self.check_not_closed()?;
             // Boxing keeps the future small when no critical section is stale.
             let admitted = Box::pin(self.unless_closed(lock.admits(mode)));

@@ -7,7 +7,7 @@ use super::{CurrentUses, Mutex, Queue};
 use crate::listener::{self, Use};
 
 /// Maximum number of events queued for the application's listener.
-const OBSERVED_MAX: usize = 10_000;
+const QUEUED_EVENTS_MAX: usize = 10_000;
 
 /// The client's connection state, for health checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,7 +114,7 @@ struct Reports {
 
 impl Reporter {
     pub(super) fn new(listener: Listener, is_observed: bool) -> Self {
-        let observed = Queue::new(OBSERVED_MAX);
+        let observed = Queue::new(QUEUED_EVENTS_MAX);
         if !is_observed {
             observed.end();
         }

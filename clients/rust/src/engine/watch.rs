@@ -118,7 +118,7 @@ impl Watching {
         loop {
             if let Some((session, watch)) = &mut self.current {
                 let event = watch.next().await.map_err(Error::from);
-                if !event.as_ref().is_err_and(Error::is_end_of_session) {
+                if !event.as_ref().is_err_and(Error::is_session_ended) {
                     return event;
                 }
                 // The next call continues in a new session, unless this one ended because the client was closed.

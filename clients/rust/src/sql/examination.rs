@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 use crate::Error;
 use crate::engine::Mutex;
 
-const EXAMINED_FIRST: u64 = 100;
-const EXAMINED_INTERVAL: u64 = 101;
+const ALWAYS_EXAMINE_FIRST: u64 = 100;
+const SAMPLE_INTERVAL: u64 = 101;
 /// Minimum interval between two warnings about the same lock.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of warnings that the process remembers.
 const WARNINGS_MAX: usize = 1000;
-const UNUSED: &str = "the fenced transaction did not access any table, so the fence protected nothing; run \
+const NO_TABLE_USED: &str = "the fenced transaction did not access any table, so the fence protected nothing; run \
     your statements on the closure's argument, not on the pool or another connection. If this is intended, add \
     .allow(plumeria::Warning::NoTable) to the lock request";
 
@@ -38,20 +38,20 @@ impl Examination {
         }
     }
 
-    pub(super) fn selects_next_block(self) -> bool {
-        static BLOCKS: AtomicU64 = AtomicU64::new(1);
-        let is_sampled = |number: u64| number <= EXAMINED_FIRST || number.is_multiple_of(EXAMINED_INTERVAL);
+    pub(super) fn should_examine_next(self) -> bool {
+        static SECTION_COUNT: AtomicU64 = AtomicU64::new(1);
+        let is_sampled = |number: u64| number <= ALWAYS_EXAMINE_FIRST || number.is_multiple_of(SAMPLE_INTERVAL);
         self == Examination::Strict
-            || (self == Examination::Sampled && is_sampled(BLOCKS.fetch_add(1, Ordering::Relaxed)))
+            || (self == Examination::Sampled && is_sampled(SECTION_COUNT.fetch_add(1, Ordering::Relaxed)))
     }
 
     /// Reports a fenced transaction that did not use any table.
     pub(super) fn report(self, name: &str) -> Result<(), Error> {
         if self == Examination::Strict {
-            return Err(Error::invalid(format!("'{name}': {UNUSED}")));
+            return Err(Error::invalid(format!("'{name}': {NO_TABLE_USED}")));
         }
         if may_warn(name) {
-            tracing::warn!(target: "plumeria", "'{name}': {UNUSED}");
+            tracing::warn!(target: "plumeria", "'{name}': {NO_TABLE_USED}");
         }
         Ok(())
     }
@@ -75,7 +75,7 @@ mod tests {
     use super::may_warn;
 
     #[test]
-    fn a_warning_about_one_lock_hides_only_its_own_repetition() {
+    fn a_warning_is_rate_limited_per_lock() {
         assert_eq!(["a", "a", "b", "a"].map(may_warn), [true, false, true, false]);
     }
 }

@@ -115,7 +115,7 @@ async fn transact<A: Adapter, C, T, E: From<Error> + From<A::Error>>(
     // activity is slow on a busy server, so only a sample of the calls to `work` is examined. A strict client, which is
     // meant for tests, examines all of them. An acquisition that allows `Warning::NoTable` is never examined.
     let examination = held.examination();
-    let is_examined = examination.selects_next_block();
+    let is_examined = examination.should_examine_next();
 
     let result = OPEN_POOLS.scope(open, work(lend(&mut transaction))).await?;
 
@@ -154,9 +154,9 @@ async fn begin_fenced<A: Adapter, E: From<Error> + From<A::Error>>(
                 }
             }
             Ok(Err(refusal)) => return Err(refusal.into()),
-            Err(error) if has_state::<A>(&error, &CONFLICTS) && conflicts + 1 < ATTEMPTS_MAX => conflicts += 1,
+            Err(error) if has_sqlstate::<A>(&error, &CONFLICTS) && conflicts + 1 < ATTEMPTS_MAX => conflicts += 1,
             Err(error) => {
-                if has_state::<A>(&error, &[UNDEFINED_TABLE]) {
+                if has_sqlstate::<A>(&error, &[UNDEFINED_TABLE]) {
                     tracing::warn!(target: "plumeria", "{NO_TABLE}");
                 }
                 return Err(error.into());
@@ -183,7 +183,7 @@ async fn check_still_open<A: Adapter, E: From<Error> + From<A::Error>>(
             let (current_tag, rest) = text.split_once(' ').unwrap_or((&text, ""));
             if current_tag == tag { Ok(rest.to_owned()) } else { Err(Error::invalid(ENDED).into()) }
         }
-        Err(error) if has_state::<A>(&error, &[IN_FAILED_TRANSACTION]) => Err(Error::invalid(ABORTED).into()),
+        Err(error) if has_sqlstate::<A>(&error, &[IN_FAILED_TRANSACTION]) => Err(Error::invalid(ABORTED).into()),
         Err(error) => Err(error.into()),
     }
 }
@@ -198,7 +198,7 @@ async fn present<A: Adapter>(
 ) -> Result<Result<String, Error>, A::Error> {
     match adapter.value(transaction, raise(presentations)).await {
         Ok(rows) => Ok(judge(held, presentations, &rows.unwrap_or_default())),
-        Err(error) if has_state::<A>(&error, &[CARDINALITY_VIOLATION]) => Ok(Err(Error::invalid(WRONG_TABLE))),
+        Err(error) if has_sqlstate::<A>(&error, &[CARDINALITY_VIOLATION]) => Ok(Err(Error::invalid(WRONG_TABLE))),
         Err(error) => Err(error),
     }
 }
@@ -246,7 +246,7 @@ fn judge(held: &impl Presenter, presentations: &[Presentation], rows: &str) -> R
     Ok(tag.to_owned())
 }
 
-fn has_state<A: Adapter>(error: &A::Error, states: &[&str]) -> bool {
+fn has_sqlstate<A: Adapter>(error: &A::Error, states: &[&str]) -> bool {
     A::sqlstate(error).is_some_and(|state| states.contains(&state.as_str()))
 }
 

@@ -4,9 +4,9 @@ use plumeria::binding::{Client, Options, Settings};
 
 use crate::cluster;
 
-crate::trials![binding_events_report_each_change_once_and_end_with_the_close];
+crate::trials![binding_events_report_each_change_once_and_end_on_close];
 
-async fn binding_events_report_each_change_once_and_end_with_the_close() {
+async fn binding_events_report_each_change_once_and_end_on_close() {
     let cluster = cluster(1);
     let endpoints = Some(cluster.endpoints().join(","));
     let options = Options { endpoints, lease_s: Some(60.0), ..Options::default() };

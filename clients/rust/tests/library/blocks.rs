@@ -18,11 +18,11 @@ const NAMES: [&str; 4] = ["a", "b", "c", "d"];
 const TASKS: u64 = 8;
 
 crate::trials!(
-    only_the_future_of_a_lost_block_counts_as_nested,
-    ten_thousand_panics_and_cancellations_leave_no_lock_and_a_working_client,
+    only_the_future_of_a_lost_section_counts_as_nested,
+    ten_thousand_panics_and_cancellations_leak_no_lock_and_keep_the_client_usable,
 );
 
-async fn only_the_future_of_a_lost_block_counts_as_nested() {
+async fn only_the_future_of_a_lost_section_counts_as_nested() {
     let cluster = cluster(1);
     let client = cluster.builder().cache(true).build().expect("a client");
     let (on_nested, nested) = oneshot::channel();
@@ -43,7 +43,7 @@ async fn only_the_future_of_a_lost_block_counts_as_nested() {
     assert!(join(outer, beside).await.0.expect_err("it is lost").loss().is_some());
 }
 
-async fn ten_thousand_panics_and_cancellations_leave_no_lock_and_a_working_client() {
+async fn ten_thousand_panics_and_cancellations_leak_no_lock_and_keep_the_client_usable() {
     let cluster = cluster(1);
     let hooks = Arc::new(AtomicU32::new(0));
     let calls = Arc::clone(&hooks);
@@ -60,7 +60,7 @@ async fn ten_thousand_panics_and_cancellations_leave_no_lock_and_a_working_clien
         let mut random = StdRng::seed_from_u64(seed);
         let mut faults = 0;
         while faults < 10_000 / TASKS {
-            faults += u64::from(is_faulty_use(&failing, &mut random).await);
+            faults += u64::from(run_faulty_acquisition(&failing, &mut random).await);
         }
     };
     join_all((0..TASKS).map(task)).await;
@@ -82,7 +82,7 @@ fn fail<T>() -> T {
 
 /// Runs an acquisition that panics or is dropped, either while waiting or in its critical section. Returns false if it
 /// finished before that happened.
-async fn is_faulty_use(client: &Client, random: &mut StdRng) -> bool {
+async fn run_faulty_acquisition(client: &Client, random: &mut StdRng) -> bool {
     let name = NAMES[random.random_range(0..NAMES.len())];
     let form = random.random_range(0..40);
     let mut polls_left = random.random_range(0..3);

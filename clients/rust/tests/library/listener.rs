@@ -11,9 +11,9 @@ use tracing_subscriber::fmt::format::FmtSpan;
 
 use crate::cluster;
 
-crate::trials![a_dropped_wait_is_a_span_of_its_caller_and_a_cancelled_use];
+crate::trials![a_dropped_wait_is_traced_under_its_callers_span_and_reported_as_cancelled];
 
-async fn a_dropped_wait_is_a_span_of_its_caller_and_a_cancelled_use() {
+async fn a_dropped_wait_is_traced_under_its_callers_span_and_reported_as_cancelled() {
     let cluster = cluster(1);
     let events = Arc::new(Mutex::new(Vec::new()));
     let heard = Arc::clone(&events);

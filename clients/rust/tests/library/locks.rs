@@ -11,23 +11,23 @@ use plumeria::{Client, Error, ErrorKind, Job, Lock, LockSet, Mode, Outcome, Sema
 use crate::{DEADLINE, client, cluster, until_async};
 
 crate::trials![
-    blocks_of_tasks_and_threads_exclude_each_other_and_each_has_a_greater_token,
-    a_request_overrides_the_caching_of_its_client,
+    task_and_thread_sections_exclude_each_other_and_get_increasing_tokens,
+    a_request_overrides_its_clients_cache_setting,
     a_try_and_a_timeout_report_a_holder_and_name_the_lock,
     a_timeout_names_the_holder_of_a_lock_or_permit,
-    a_cancelled_wait_leaves_the_queue_and_a_cancelled_block_releases,
+    a_cancelled_wait_leaves_the_queue_and_a_cancelled_section_releases,
     a_set_is_ordered_by_name_and_keeps_the_stronger_mode,
-    wrong_settings_and_requests_are_invalid,
+    invalid_settings_and_requests_are_rejected,
     a_failed_job_runs_again_only_with_retry_and_a_skip_names_the_run,
-    one_of_a_clients_simultaneous_tries_of_overlapping_sets_wins,
+    one_try_wins_when_a_client_tries_overlapping_sets_concurrently,
     one_of_a_clients_simultaneous_jobs_runs_even_if_it_fails_quickly,
     simultaneous_calls_of_a_finished_job_all_report_done,
     a_job_waits_for_a_brief_local_holder_that_is_not_a_run,
-    a_follower_sees_each_value_of_exactly_its_lock,
+    a_follower_sees_every_value_of_its_lock_and_no_others,
     a_hook_runs_before_the_next_grant_and_cannot_call_its_own_client,
 ];
 
-async fn blocks_of_tasks_and_threads_exclude_each_other_and_each_has_a_greater_token() {
+async fn task_and_thread_sections_exclude_each_other_and_get_increasing_tokens() {
     let cluster = cluster(1);
     let clients = [client(&cluster), client(&cluster)];
     let (tokens, seen) = mpsc::channel();
@@ -65,7 +65,7 @@ async fn blocks_of_tasks_and_threads_exclude_each_other_and_each_has_a_greater_t
     assert!(seen.len() == 80 && seen.is_sorted_by(|earlier, later| earlier < later), "{seen:?}");
 }
 
-async fn a_request_overrides_the_caching_of_its_client() {
+async fn a_request_overrides_its_clients_cache_setting() {
     let cluster = cluster(1);
     for (of_client, of_request, is_shared) in [
         (None, None, false),
@@ -116,7 +116,7 @@ async fn a_timeout_names_the_holder_of_a_lock_or_permit() {
     assert_eq!(token_in(waiter.lock(Lock::new("a").timeout(Duration::ZERO)).await.err()), None);
 }
 
-async fn a_cancelled_wait_leaves_the_queue_and_a_cancelled_block_releases() {
+async fn a_cancelled_wait_leaves_the_queue_and_a_cancelled_section_releases() {
     let cluster = cluster(1);
     let holder = client(&cluster);
     let other = client(&cluster);
@@ -149,7 +149,7 @@ async fn a_set_is_ordered_by_name_and_keeps_the_stronger_mode() {
     drop(other.lock(LockSet::new(["a", "b", "rates"]).timeout(Duration::MAX)).await.expect("free"));
 }
 
-async fn wrong_settings_and_requests_are_invalid() {
+async fn invalid_settings_and_requests_are_rejected() {
     let builder = Client::builder().endpoints(["127.0.0.1:1"]);
     for wrong in [
         builder.clone().lease(Duration::ZERO),
@@ -226,7 +226,7 @@ async fn a_failed_job_runs_again_only_with_retry_and_a_skip_names_the_run() {
     }
 }
 
-async fn one_of_a_clients_simultaneous_tries_of_overlapping_sets_wins() {
+async fn one_try_wins_when_a_client_tries_overlapping_sets_concurrently() {
     let cluster = cluster(1);
     let client = client(&cluster);
     drop(client.lock("opens-the-session").await.expect("held"));
@@ -277,7 +277,7 @@ async fn a_job_waits_for_a_brief_local_holder_that_is_not_a_run() {
     .await;
 }
 
-async fn a_follower_sees_each_value_of_exactly_its_lock() {
+async fn a_follower_sees_every_value_of_its_lock_and_no_others() {
     let cluster = cluster(1);
     let leader = client(&cluster);
     let follower = client(&cluster);

@@ -15,13 +15,13 @@ use crate::{DEADLINE, client, cluster, until_async};
 
 crate::trials![
     a_loss_reaches_all_guards_and_the_notice_and_the_next_call_has_a_new_session,
-    a_block_reports_a_forced_release_and_a_maximum_hold,
-    an_outage_ends_the_lease_and_is_not_reported_as_a_holder,
-    a_lock_that_is_lost_after_a_change_of_the_ca_names_the_refusal,
-    a_timeout_before_the_connect_timeout_names_the_answer_of_each_server,
+    a_section_reports_a_forced_release_and_an_expired_max_hold,
+    an_outage_expires_the_lease_and_is_not_reported_as_contention,
+    a_lock_lost_after_a_ca_change_reports_the_rejection,
+    a_timeout_before_the_connect_timeout_lists_each_servers_response,
     reading_the_state_connects_a_client_whose_first_call_failed,
-    a_close_waits_for_an_async_block_but_not_for_a_bare_guard,
-    a_lock_survives_the_stop_of_each_member,
+    close_waits_for_an_async_section_but_not_for_a_manual_guard,
+    a_lock_survives_stopping_each_member_in_turn,
     the_test_cluster_says_what_is_wrong,
 ];
 
@@ -51,7 +51,7 @@ async fn a_loss_reaches_all_guards_and_the_notice_and_the_next_call_has_a_new_se
     assert!(notices.try_recv().is_err(), "one notice for one loss");
 }
 
-async fn a_block_reports_a_forced_release_and_a_maximum_hold() {
+async fn a_section_reports_a_forced_release_and_an_expired_max_hold() {
     let cluster = cluster(1);
     let client = client(&cluster);
     let operator = LockClient::builder(cluster.endpoints()).connect().await.expect("open");
@@ -73,7 +73,7 @@ async fn a_block_reports_a_forced_release_and_a_maximum_hold() {
     );
 }
 
-async fn an_outage_ends_the_lease_and_is_not_reported_as_a_holder() {
+async fn an_outage_expires_the_lease_and_is_not_reported_as_contention() {
     let cluster = cluster(1);
     let client = cluster.builder().lease(Duration::from_secs(2)).build().expect("a client");
     let guard = client.lock("a").await.expect("held");
@@ -91,9 +91,9 @@ async fn an_outage_ends_the_lease_and_is_not_reported_as_a_holder() {
 
 /// Runs members with arbitrary flags, unlike [`Cluster`].
 #[derive(Default)]
-struct ThisProgram;
+struct CurrentExe;
 
-impl Program for ThisProgram {
+impl Program for CurrentExe {
     fn command(&self, _: usize, arguments: &[String]) -> Command {
         let mut command = Command::new(std::env::current_exe().expect("this program"));
         command.args(arguments);
@@ -105,12 +105,12 @@ impl Program for ThisProgram {
     }
 }
 
-async fn a_lock_that_is_lost_after_a_change_of_the_ca_names_the_refusal() {
-    let mut cluster = Launcher::<ThisProgram>::stopped(1);
+async fn a_lock_lost_after_a_ca_change_reports_the_rejection() {
+    let mut cluster = Launcher::<CurrentExe>::stopped(1);
     let [old, new] = ["old", "new"].map(|name| cluster.dir.path().join(name).display().to_string());
     for directory in [&old, &new] {
         let arguments = ["certs", directory, "--member=1", "--client=me"].map(str::to_owned);
-        assert!(ThisProgram.command(1, &arguments).output().expect("it runs").status.success());
+        assert!(CurrentExe.command(1, &arguments).output().expect("it runs").status.success());
     }
     let flags = |directory: &str| {
         let files = [("cert", "member-1.crt"), ("key", "member-1.key"), ("ca", "ca.crt")];
@@ -138,7 +138,7 @@ async fn a_lock_that_is_lost_after_a_change_of_the_ca_names_the_refusal() {
     }
 }
 
-async fn a_timeout_before_the_connect_timeout_names_the_answer_of_each_server() {
+async fn a_timeout_before_the_connect_timeout_lists_each_servers_response() {
     let cluster = cluster(1);
     let client = cluster.builder().connect_timeout(DEADLINE).build().expect("a client");
     cluster.stop_member(1).expect("stopped");
@@ -156,7 +156,7 @@ async fn reading_the_state_connects_a_client_whose_first_call_failed() {
     until_async("it is connected", async || client.state() == State::Connected).await;
 }
 
-async fn a_close_waits_for_an_async_block_but_not_for_a_bare_guard() {
+async fn close_waits_for_an_async_section_but_not_for_a_manual_guard() {
     let cluster = cluster(1);
     let (client, other, has_stopped) = (client(&cluster), client(&cluster), Arc::new(AtomicBool::new(false)));
     let manual = client.lock("bare").await.expect("held");
@@ -179,7 +179,7 @@ async fn a_close_waits_for_an_async_block_but_not_for_a_bare_guard() {
     assert_eq!((client.state(), client.close().await), (State::Closed, Ok(())));
 }
 
-async fn a_lock_survives_the_stop_of_each_member() {
+async fn a_lock_survives_stopping_each_member_in_turn() {
     let cluster = cluster(3);
     let client = cluster.builder().lease(DEADLINE).build().expect("a client");
     let guard = client.lock("a").await.expect("held");

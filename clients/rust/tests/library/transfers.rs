@@ -12,15 +12,15 @@ use crate::{client, cluster};
 const HOUR: Duration = Duration::from_secs(3600);
 
 crate::trials![
-    a_cached_lock_passes_through_two_claims_with_growing_tokens,
-    a_block_goes_on_after_it_has_parked_its_lock,
-    a_refused_transfer_names_its_cause_and_releases_the_lock,
+    a_cached_lock_passes_through_two_claims_with_increasing_tokens,
+    a_section_keeps_running_after_parking_its_lock,
+    a_rejected_transfer_reports_its_cause_and_releases_the_lock,
     a_guard_can_be_transferred_after_its_client_was_dropped,
     a_dropped_claim_leaves_no_lock_in_its_session,
     a_member_of_a_recovery_group_cannot_transfer,
 ];
 
-async fn a_cached_lock_passes_through_two_claims_with_growing_tokens() {
+async fn a_cached_lock_passes_through_two_claims_with_increasing_tokens() {
     let cluster = cluster(1);
     let sender = cluster.builder().cache(true).build().expect("a client");
     let worker = client(&cluster);
@@ -42,7 +42,7 @@ async fn a_cached_lock_passes_through_two_claims_with_growing_tokens() {
     assert!(sent < claimed && claimed < last.expect("the lock"));
 }
 
-async fn a_block_goes_on_after_it_has_parked_its_lock() {
+async fn a_section_keeps_running_after_parking_its_lock() {
     let cluster = cluster(1);
     let sender = cluster.builder().cache(true).build().expect("a client");
     let worker = client(&cluster);
@@ -68,7 +68,7 @@ async fn a_block_goes_on_after_it_has_parked_its_lock() {
     }
 }
 
-async fn a_refused_transfer_names_its_cause_and_releases_the_lock() {
+async fn a_rejected_transfer_reports_its_cause_and_releases_the_lock() {
     let cluster = cluster(1);
     let client = client(&cluster);
     for (guard, within, cause) in [

@@ -24,8 +24,8 @@ pub(super) struct IdleConnections(Arc<Mutex<BTreeMap<Since, Arc<Notify>>>>);
 
 impl IdleConnections {
     /// Registers a new connection. `number` must be unique.
-    pub(super) fn add(&self, number: u64) -> Arc<Tracked> {
-        let tracked = Tracked { all: self.clone(), number, since: Mutex::new(None), close: Arc::default() };
+    pub(super) fn add(&self, number: u64) -> Arc<TrackedConnection> {
+        let tracked = TrackedConnection { all: self.clone(), number, since: Mutex::new(None), close: Arc::default() };
         tracked.set_idle(true);
         Arc::new(tracked)
     }
@@ -45,14 +45,14 @@ impl IdleConnections {
 
 /// The tracking state of one connection.
 #[derive(Debug)]
-pub(super) struct Tracked {
+pub(super) struct TrackedConnection {
     all: IdleConnections,
     number: u64,
     since: Mutex<Option<Since>>,
     close: Arc<Notify>,
 }
 
-impl Tracked {
+impl TrackedConnection {
     fn set_idle(&self, is_idle: bool) {
         let mut since = self.since.lock();
         let mut all = self.all.0.lock();
@@ -78,14 +78,14 @@ impl Tracked {
     }
 }
 
-impl Drop for Tracked {
+impl Drop for TrackedConnection {
     fn drop(&mut self) {
         self.set_idle(false);
     }
 }
 
 /// Marks a request as in flight.
-pub(super) struct Busy(Arc<Tracked>);
+pub(super) struct Busy(Arc<TrackedConnection>);
 
 impl Drop for Busy {
     fn drop(&mut self) {

@@ -104,9 +104,9 @@ where
 
         connections.spawn(async move {
             let serving = async move {
-                let Some(tls) = tls else { return answer_all(socket, limits, answer).await };
+                let Some(tls) = tls else { return serve_requests(socket, limits, answer).await };
                 if let Ok(Ok(stream)) = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(tls()).accept(socket)).await {
-                    answer_all(stream, limits, answer).await;
+                    serve_requests(stream, limits, answer).await;
                 }
             };
             tokio::select! {
@@ -120,7 +120,7 @@ where
 }
 
 /// Serves requests on one connection until it closes or reaches [`Limits::lifetime`].
-async fn answer_all<F, B>(
+async fn serve_requests<F, B>(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     limits: Limits,
     answer: impl Fn(Request<Incoming>) -> F,
@@ -254,7 +254,7 @@ mod tests {
     }
 
     /// Returns everything the server sends before it closes the connection.
-    async fn ask(mut connection: TcpStream, request: &str) -> String {
+    async fn send_request(mut connection: TcpStream, request: &str) -> String {
         drop(connection.write_all(request.as_bytes()).await);
         let mut answer = String::new();
         drop(timeout(LONG / 2, connection.read_to_string(&mut answer)).await.expect("closed in time"));
@@ -269,16 +269,16 @@ mod tests {
         busy.write_all(b"GET /endless HTTP/1.0\r\n\r\n").await.expect("written");
         let idle = connect().await;
         let served = async {
-            while ask(connect().await, "GET / HTTP/1.0\r\n\r\n").await.is_empty() {
+            while send_request(connect().await, "GET / HTTP/1.0\r\n\r\n").await.is_empty() {
                 sleep(Duration::from_millis(50)).await;
             }
         };
         timeout(LONG / 2, served).await.expect("a new connection is served");
-        assert_eq!(ask(idle, "").await, "");
+        assert_eq!(send_request(idle, "").await, "");
         let mut other = connect().await;
         other.write_all(b"GET /endless HTTP/1.0\r\n\r\n").await.expect("written");
         sleep(Duration::from_millis(1100)).await;
-        assert_eq!(ask(connect().await, "GET / HTTP/1.0\r\n\r\n").await, "");
+        assert_eq!(send_request(connect().await, "GET / HTTP/1.0\r\n\r\n").await, "");
         assert_eq!(busy.try_read(&mut [0]).map_err(|error| error.kind()), Err(io::ErrorKind::WouldBlock));
     }
 
@@ -286,7 +286,7 @@ mod tests {
     async fn a_connection_is_closed_at_the_end_of_its_lifetime() {
         let address = start(Limits { lifetime: Some(Duration::from_secs(1)), ..LIMITS }).await;
         let connection = TcpStream::connect(address).await.expect("connected");
-        assert!(ask(connection, "GET / HTTP/1.1\r\nHost: test\r\n\r\n").await.ends_with("closed: false"));
+        assert!(send_request(connection, "GET / HTTP/1.1\r\nHost: test\r\n\r\n").await.ends_with("closed: false"));
     }
 
     #[tokio::test]
@@ -297,6 +297,6 @@ mod tests {
         io::Write::write_all(&mut connection, b"GET / HTTP/1.0\r\n\r\n").expect("written");
         connection.shutdown(std::net::Shutdown::Write).expect("closed");
         connection.set_nonblocking(true).expect("set");
-        assert!(ask(TcpStream::from_std(connection).expect("registered"), "").await.ends_with("closed: true"));
+        assert!(send_request(TcpStream::from_std(connection).expect("registered"), "").await.ends_with("closed: true"));
     }
 }

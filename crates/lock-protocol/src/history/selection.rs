@@ -86,7 +86,7 @@ impl Selection {
 
     /// Keeps the best copy of each record, filling in details from the other copies, and sorts by ascending position.
     fn merge_copies(&mut self) {
-        self.records.sort_by(|a, b| (identity(a), doubt(a)).cmp(&(identity(b), doubt(b))));
+        self.records.sort_by(|a, b| (identity(a), copy_rank(a)).cmp(&(identity(b), copy_rank(b))));
         self.records.dedup_by(|copy, kept| {
             if identity(copy) != identity(kept) {
                 return false;
@@ -150,6 +150,6 @@ fn identity(record: &Record) -> (u64, SessionId, Kind, &Resource) {
 
 /// Sort key that puts the best copy of a record first: one with an outcome, or else the newest report of an ongoing
 /// one. Ties go to the copy that was added first, so that most timestamps come from the same clock.
-fn doubt(record: &Record) -> Option<Reverse<u64>> {
+fn copy_rank(record: &Record) -> Option<Reverse<u64>> {
     (record.outcome == Ended::Ongoing).then_some(Reverse(record.end_ms))
 }

@@ -34,7 +34,7 @@ pub fn crypto_provider() -> CryptoProvider {
     aws_lc_rs::default_provider()
 }
 
-pub(super) fn content(path: &Path, problem: String) -> TlsError {
+pub(super) fn content_error(path: &Path, problem: String) -> TlsError {
     TlsError::Content { path: path.to_owned(), problem }
 }
 
@@ -42,7 +42,7 @@ impl TlsFiles {
     /// A part that has an entry in `texts` is taken from there instead of its file.
     pub(super) fn read(&self, texts: &[Option<String>; 3], member: Option<u64>) -> Result<Sides, TlsError> {
         let [certificate, key, authority] = texts.each_ref().map(Option::as_deref);
-        let wrong_authority = |problem: String| content(&self.authority, problem);
+        let wrong_authority = |problem: String| content_error(&self.authority, problem);
         let (chain, key) = identity((&self.certificate, certificate), (&self.key, key))?;
         let mut roots = RootCertStore::empty();
         let authorities = pem::certificates(bytes(&self.authority, authority)?).map_err(wrong_authority)?;
@@ -61,11 +61,11 @@ impl TlsFiles {
             self.check_server_use(&chain, &roots)?;
         }
         let own = validity(&chain, &*verifier);
-        let issuers = authorities.iter().filter_map(|(_, root)| end_of_issuer(root, &chain).ok());
+        let issuers = authorities.iter().filter_map(|(_, root)| issuer_expiry(root, &chain).ok());
         let authority_end = issuers.max().filter(|end| end < own.end());
         let validity = *own.start()..=authority_end.unwrap_or(*own.end());
 
-        let unfit = |error: Error| content(&self.key, error.to_string());
+        let unfit = |error: Error| content_error(&self.key, error.to_string());
         let server = ServerConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13]);
         let server = server.map_err(unfit)?.with_client_cert_verifier(verifier);
         let mut server = server.with_single_cert(chain.clone(), key.clone_key()).map_err(unfit)?;
@@ -91,22 +91,22 @@ impl TlsFiles {
         verifier: &dyn ClientCertVerifier,
     ) -> Result<(), TlsError> {
         let verified = verifier.verify_client_cert(&chain[0], &chain[1..], UnixTime::now());
-        verified.map(drop).map_err(|error| self.refused(&error))
+        verified.map(drop).map_err(|error| self.rejection_error(&error))
     }
 
     fn check_server_use(&self, chain: &[CertificateDer<'static>], roots: &Arc<RootCertStore>) -> Result<(), TlsError> {
         let provider = Arc::new(crypto_provider());
         let verifier = WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), provider).build();
-        let verifier = verifier.map_err(|error| content(&self.authority, error.to_string()))?;
+        let verifier = verifier.map_err(|error| content_error(&self.authority, error.to_string()))?;
         let name = ServerName::try_from(any_member_name(&self.cluster));
         let name = name.map_err(|_| TlsError::Cluster(secret::shown(&self.cluster).into()))?;
         let verified = verifier.verify_server_cert(&chain[0], &chain[1..], &name, &[], UnixTime::now());
-        verified.map(drop).map_err(|error| self.refused(&error))
+        verified.map(drop).map_err(|error| self.rejection_error(&error))
     }
 
-    fn refused(&self, error: &Error) -> TlsError {
+    fn rejection_error(&self, error: &Error) -> TlsError {
         let problem = format!("{} (the CA is {})", words(error, "this certificate"), self.authority.display());
-        content(&self.certificate, problem)
+        content_error(&self.certificate, problem)
     }
 
     fn check_names(&self, certificate: &CertificateDer<'_>, member: u64) -> Result<(), TlsError> {
@@ -120,7 +120,7 @@ impl TlsFiles {
                     "the certificate is for {names}, not for {needed}; issue one that contains both of this member's \
                      names"
                 );
-                return Err(content(&self.certificate, problem));
+                return Err(content_error(&self.certificate, problem));
             }
         }
         Ok(())
@@ -136,7 +136,7 @@ pub fn check_issued(certificate: &str, authorities: &str) -> Result<(), String> 
     let chain: Vec<_> =
         pem::certificates(certificate.into())?.into_iter().map(|(_, certificate)| certificate).collect();
     let authorities = pem::certificates(authorities.into())?;
-    match authorities.iter().filter_map(|(_, root)| end_of_issuer(root, &chain).ok()).max() {
+    match authorities.iter().filter_map(|(_, root)| issuer_expiry(root, &chain).ok()).max() {
         None => Err("its key does not belong to its certificate, or it was created by another tool".into()),
         Some(end) if end < SystemTime::now() => Err("its certificate has expired".into()),
         Some(_) => Ok(()),
@@ -144,7 +144,7 @@ pub fn check_issued(certificate: &str, authorities: &str) -> Result<(), String> 
 }
 
 /// Returns when a root expires, if the chain leads to that root. webpki ignores a root's dates, but Go's TLS does not.
-fn end_of_issuer(root: &CertificateDer<'static>, chain: &[CertificateDer<'static>]) -> Result<SystemTime, Error> {
+fn issuer_expiry(root: &CertificateDer<'static>, chain: &[CertificateDer<'static>]) -> Result<SystemTime, Error> {
     let mut roots = RootCertStore::empty();
     roots.add(root.clone())?;
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::new(crypto_provider()));
@@ -181,13 +181,16 @@ fn identity(
     (key, key_text): (&Path, Option<&str>),
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
     let chain =
-        pem::certificates(bytes(certificate, certificate_text)?).map_err(|error| content(certificate, error))?;
+        pem::certificates(bytes(certificate, certificate_text)?).map_err(|error| content_error(certificate, error))?;
     // A verifier only parses the certificates that it needs, and another verifier may need more of them.
     if let Some((line, _)) = chain.iter().find(|(_, certificate)| is_damaged(certificate)) {
-        return Err(content(certificate, format!("line {line}: this certificate is damaged; copy the whole file")));
+        return Err(content_error(
+            certificate,
+            format!("line {line}: this certificate is damaged; copy the whole file"),
+        ));
     }
     let chain: Vec<_> = chain.into_iter().map(|(_, certificate)| certificate).collect();
-    let private_key = pem::private_key(bytes(key, key_text)?).map_err(|error| content(key, error))?;
+    let private_key = pem::private_key(bytes(key, key_text)?).map_err(|error| content_error(key, error))?;
     check_key((certificate, &chain), (key, &private_key))?;
     Ok((chain, private_key))
 }
@@ -203,7 +206,7 @@ fn check_key(
 ) -> Result<(), TlsError> {
     let key = aws_lc_rs::sign::any_supported_type(key).map_err(|_| {
         let supported = "RSA with at least 2048 bits, ECDSA with P-256 or P-384, or Ed25519";
-        content(key_path, format!("this type of private key is not supported; use {supported}"))
+        content_error(key_path, format!("this type of private key is not supported; use {supported}"))
     })?;
     EndEntityCert::try_from(&chain[0]).map_err(|error| {
         let problem = match error {
@@ -213,7 +216,7 @@ fn check_key(
             }
             error => format!("this certificate cannot be used: {error}"),
         };
-        content(chain_path, problem)
+        content_error(chain_path, problem)
     })?;
     let fits = |certificate: &CertificateDer<'static>| {
         CertifiedKey::new(vec![certificate.clone()], Arc::clone(&key)).keys_match().is_ok()
@@ -224,7 +227,7 @@ fn check_key(
             let position = index + 1;
             let problem =
                 format!("the certificate that matches the private key is number {position} in the file; put it first");
-            Err(content(chain_path, problem))
+            Err(content_error(chain_path, problem))
         }
         None => {
             let certificate = chain_path.display();
@@ -232,7 +235,7 @@ fn check_key(
                 "this is not the private key of {certificate}, or that certificate has explicit curve parameters or a \
                  compressed point; use the key that was created with the certificate, in OpenSSL's default encoding"
             );
-            Err(content(key_path, problem))
+            Err(content_error(key_path, problem))
         }
     }
 }
@@ -241,7 +244,7 @@ fn check_key(
 /// errors contain them: each rejection reveals the limit of one more certificate.
 fn validity(chain: &[CertificateDer<'static>], verifier: &dyn ClientCertVerifier) -> RangeInclusive<SystemTime> {
     /// The last second of the year 9999, which is the last date that a certificate can have.
-    const LAST_S: u64 = 253_402_300_799;
+    const CERTIFICATE_DATE_MAX_S: u64 = 253_402_300_799;
     let nearest_valid = |seconds| {
         let step = |time, _| match verifier.verify_client_cert(&chain[0], &chain[1..], time) {
             Err(Error::InvalidCertificate(CertificateError::NotValidYetContext { not_before, .. })) => not_before,
@@ -251,7 +254,7 @@ fn validity(chain: &[CertificateDer<'static>], verifier: &dyn ClientCertVerifier
         let time = chain.iter().fold(UnixTime::since_unix_epoch(Duration::from_secs(seconds)), step);
         SystemTime::UNIX_EPOCH + Duration::from_secs(time.as_secs())
     };
-    nearest_valid(0)..=nearest_valid(LAST_S)
+    nearest_valid(0)..=nearest_valid(CERTIFICATE_DATE_MAX_S)
 }
 
 /// Returns whether the certificate is valid for the name.
@@ -287,12 +290,12 @@ pub(super) fn bytes(path: &Path, text: Option<&str>) -> Result<Vec<u8>, TlsError
     if let Some(text) = text {
         return Ok(text.into());
     }
-    secret::check_file(path).map_err(|problem| content(secret::HIDDEN.as_ref(), problem.into()))?;
+    secret::check_file(path).map_err(|problem| content_error(secret::HIDDEN.as_ref(), problem.into()))?;
     let mut bytes = Vec::new();
     let read = File::open(path).and_then(|file| file.take(FILE_MAX_BYTES + 1).read_to_end(&mut bytes));
     read.map_err(|error| TlsError::File { path: path.to_owned(), error })?;
     if bytes.len() as u64 > FILE_MAX_BYTES {
-        return Err(content(path, format!("the file is larger than {FILE_MAX_BYTES} bytes; check the path")));
+        return Err(content_error(path, format!("the file is larger than {FILE_MAX_BYTES} bytes; check the path")));
     }
     Ok(bytes)
 }

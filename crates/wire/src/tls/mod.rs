@@ -139,13 +139,13 @@ struct Inner {
     member: Option<u64>,
     /// The result of the first load. A forked child starts from it, and notices on its first dial if the files have
     /// changed since.
-    first: Reading,
-    last: PerProcess<Mutex<Reading>>,
+    first: LoadedFiles,
+    last: PerProcess<Mutex<LoadedFiles>>,
 }
 
 /// The result of loading the files.
 #[derive(Clone)]
-struct Reading {
+struct LoadedFiles {
     /// Settings from the last successful attempt.
     sides: Sides,
     /// State of the files at the last attempt, successful or not.
@@ -167,7 +167,7 @@ pub(crate) struct Sides {
 
 impl Sides {
     /// Counts the CA certificates that the other settings lack.
-    fn authorities_beyond(&self, other: &Sides) -> usize {
+    fn count_extra_authorities(&self, other: &Sides) -> usize {
         self.authorities.iter().filter(|root| !other.authorities.contains(root)).count()
     }
 }
@@ -218,11 +218,11 @@ impl Tls {
 
     fn read(files: TlsFiles, texts: [Option<String>; 3], member: Option<u64>) -> Result<Tls, TlsError> {
         let stamps = files.stamps();
-        let first = Reading { sides: files.read(&texts, member)?, stamps, is_rejected: false };
+        let first = LoadedFiles { sides: files.read(&texts, member)?, stamps, is_rejected: false };
         Ok(Tls(Arc::new(Inner { files, texts, member, first, last: PerProcess::new() })))
     }
 
-    fn last_reading(&self) -> MutexGuard<'_, Reading> {
+    fn last_loaded(&self) -> MutexGuard<'_, LoadedFiles> {
         lock(self.0.last.get(|| Mutex::new(self.0.first.clone())))
     }
 
@@ -232,7 +232,7 @@ impl Tls {
     /// connections are unaffected.
     pub fn refresh(&self) {
         let stamps = self.0.files.stamps();
-        let has_changed = self.last_reading().stamps != stamps;
+        let has_changed = self.last_loaded().stamps != stamps;
         if has_changed {
             self.read_again();
         } else if self.is_rejected() {
@@ -254,13 +254,13 @@ impl Tls {
     fn try_to_read(&self) -> Result<(), TlsError> {
         let Inner { files, texts, member, .. } = &*self.0;
         // Take the stamps before reading the files, so that a change during the read triggers another reload.
-        self.last_reading().stamps = files.stamps();
+        self.last_loaded().stamps = files.stamps();
         let read = files.read(texts, *member);
-        self.last_reading().is_rejected = read.is_err();
+        self.last_loaded().is_rejected = read.is_err();
         let sides = read?;
-        let previous = std::mem::replace(&mut self.last_reading().sides, sides.clone());
-        let added = sides.authorities_beyond(&previous);
-        let removed = previous.authorities_beyond(&sides);
+        let previous = std::mem::replace(&mut self.last_loaded().sides, sides.clone());
+        let added = sides.count_extra_authorities(&previous);
+        let removed = previous.count_extra_authorities(&sides);
         // This is a warning because a removed CA only locks its clients out when they next connect.
         if member.is_some() && added + removed > 0 {
             let file = files.authority.display();
@@ -279,32 +279,32 @@ impl Tls {
 
     /// Returns whether the files were invalid when last read, so the previous ones are still in use.
     pub fn is_rejected(&self) -> bool {
-        self.last_reading().is_rejected
+        self.last_loaded().is_rejected
     }
 
     /// Returns a checksum of the trusted authorities' names and keys, regardless of their order. It is stable across
     /// versions.
     pub fn authorities_fingerprint(&self) -> String {
-        format!("{:08x}", self.last_reading().sides.authorities_fingerprint)
+        format!("{:08x}", self.last_loaded().sides.authorities_fingerprint)
     }
 
     /// Returns the validity period of the current certificate and its intermediate certificates.
     /// It ends no later than the authority's certificate expires.
     pub fn validity(&self) -> RangeInclusive<SystemTime> {
-        self.last_reading().sides.validity.clone()
+        self.last_loaded().sides.validity.clone()
     }
 
     /// Returns whether the authority's certificate expires first, so that renewal requires another authority.
     #[doc(hidden)]
     pub fn ends_with_authority(&self) -> bool {
-        let sides = self.last_reading().sides.clone();
+        let sides = self.last_loaded().sides.clone();
         *sides.validity.end() < sides.end_without_authority
     }
 
     /// Returns when the current certificate and its intermediate certificates expire, ignoring the authority's expiry.
     #[doc(hidden)]
     pub fn end_without_authority(&self) -> SystemTime {
-        self.last_reading().sides.end_without_authority
+        self.last_loaded().sides.end_without_authority
     }
 
     /// Returns the name in the given member's certificate.
@@ -313,7 +313,7 @@ impl Tls {
     }
 
     pub(crate) fn sides(&self) -> Sides {
-        self.last_reading().sides.clone()
+        self.last_loaded().sides.clone()
     }
 
     pub(crate) fn expected_name(&self, expected: Expected) -> Result<ServerName<'static>, TlsError> {

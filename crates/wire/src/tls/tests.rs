@@ -67,7 +67,7 @@ fn files(dir: &Path) -> TlsFiles {
 }
 
 /// Writes a process's files and loads them. They last as long as the returned directory.
-fn written(ca: &Ca, pair: &(String, String), member: Option<u64>) -> (TempDir, Tls) {
+fn write_and_load(ca: &Ca, pair: &(String, String), member: Option<u64>) -> (TempDir, Tls) {
     let dir = tempfile::tempdir().expect("a directory");
     write(dir.path(), ca, pair);
     let tls = match member {
@@ -140,8 +140,8 @@ async fn refusal(endpoint: &Endpoint, ca: &Ca, shown: Option<&(String, String)>)
 fn both_sides_check_each_others_certificates() {
     run(async {
         let ca = ca("ours");
-        let (_member_dir, member) = written(&ca, &ca.member(1), Some(1));
-        let (_client_dir, client) = written(&ca, &ca.client("indexer-7"), None);
+        let (_member_dir, member) = write_and_load(&ca, &ca.member(1), Some(1));
+        let (_client_dir, client) = write_and_load(&ca, &ca.client("indexer-7"), None);
         let (endpoint, mut outcomes) = server(member).await;
         for expected in [Expected::AnyMember, Expected::Member(1)] {
             let dialled = dial(Some((&client, expected)), &endpoint, &HELLO, DEADLINE).await;
@@ -160,8 +160,8 @@ fn both_sides_check_each_others_certificates() {
 fn a_caller_without_a_valid_certificate_learns_the_reason_and_the_next_caller_is_served() {
     run(async {
         let (ca, other) = (ca("ours"), ca("theirs"));
-        let (_member_dir, member) = written(&ca, &ca.member(1), Some(1));
-        let (_client_dir, client) = written(&ca, &ca.client("indexer-7"), None);
+        let (_member_dir, member) = write_and_load(&ca, &ca.member(1), Some(1));
+        let (_client_dir, client) = write_and_load(&ca, &ca.client("indexer-7"), None);
         let (endpoint, mut outcomes) = server(member).await;
         let stranger = other.client("indexer-7");
         let late = ca.issue(&["indexer-7"], false, 2020);
@@ -185,8 +185,8 @@ fn a_caller_without_a_valid_certificate_learns_the_reason_and_the_next_caller_is
 fn a_side_without_tls_is_named_in_the_error() {
     run(async {
         let ca = ca("ours");
-        let (_member_dir, member) = written(&ca, &ca.member(1), Some(1));
-        let (_client_dir, client) = written(&ca, &ca.client("indexer-7"), None);
+        let (_member_dir, member) = write_and_load(&ca, &ca.member(1), Some(1));
+        let (_client_dir, client) = write_and_load(&ca, &ca.client("indexer-7"), None);
         let (endpoint, mut outcomes) = server(member).await;
         let error = dial(None, &endpoint, &HELLO, DEADLINE).await.expect_err("refused");
         assert!(error.wants_tls(), "{error}");
@@ -209,12 +209,12 @@ fn a_side_without_tls_is_named_in_the_error() {
 }
 
 #[test]
-fn the_timeout_of_a_dial_applies_to_each_round_trip() {
+fn the_dial_timeout_applies_to_each_round_trip() {
     const ROUND_TRIP: Duration = Duration::from_millis(1200);
     run(async {
         let ca = ca("ours");
-        let (_member_dir, member) = written(&ca, &ca.member(1), Some(1));
-        let (_client_dir, client) = written(&ca, &ca.client("indexer-7"), None);
+        let (_member_dir, member) = write_and_load(&ca, &ca.member(1), Some(1));
+        let (_client_dir, client) = write_and_load(&ca, &ca.client("indexer-7"), None);
         let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("bound");
         let at = Endpoint::Tcp(listener.address().expect("a port").to_string());
         let serving = async {
@@ -231,10 +231,10 @@ fn the_timeout_of_a_dial_applies_to_each_round_trip() {
 }
 
 #[test]
-fn a_full_queue_delays_clients_but_no_member_and_skips_a_client_that_has_gone() {
+fn a_full_queue_delays_clients_but_not_members_and_skips_disconnected_clients() {
     run(async {
         let ca = ca("ours");
-        let (_member_dir, member) = written(&ca, &ca.member(1), Some(1));
+        let (_member_dir, member) = write_and_load(&ca, &ca.member(1), Some(1));
         let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("bound");
         let at = Endpoint::Tcp(listener.address().expect("a port").to_string());
         let queue = crate::HandshakeQueue::default();
@@ -258,7 +258,7 @@ fn a_full_queue_delays_clients_but_no_member_and_skips_a_client_that_has_gone() 
 fn a_client_that_stalls_in_its_handshake_counts_as_waiting_and_is_not_rejected_when_it_leaves() {
     run(async {
         let ca = ca("ours");
-        let (_member_dir, member) = written(&ca, &ca.member(1), Some(1));
+        let (_member_dir, member) = write_and_load(&ca, &ca.member(1), Some(1));
         let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("bound");
         let name = member.expected_name(Expected::AnyMember).expect("a name");
         let mut client = rustls::ClientConnection::new(member.sides().client, name).expect("a client");
@@ -285,8 +285,8 @@ fn a_client_certificate_with_a_members_names_cannot_serve() {
     run(async {
         let ca = ca("ours");
         let false_member = ca.issue(&["member-1.plumeria", "member.plumeria"], false, 3000);
-        let (_member_dir, server_tls) = written(&ca, &false_member, None);
-        let (_client_dir, client) = written(&ca, &ca.client("indexer-7"), None);
+        let (_member_dir, server_tls) = write_and_load(&ca, &false_member, None);
+        let (_client_dir, client) = write_and_load(&ca, &ca.client("indexer-7"), None);
         let (endpoint, _outcomes) = server(server_tls).await;
         let dialled = dial(Some((&client, Expected::AnyMember)), &endpoint, &HELLO, DEADLINE).await;
         let line = refused(dialled.expect_err("refused"));
@@ -308,7 +308,7 @@ qCIyEabspz8CIDEvUrriTYP7aKS67QaxL7f6Vl2kFpwscxM+OU2C0Kie\n\
 -----END CERTIFICATE-----\n";
 
 #[test]
-fn wrong_files_are_refused_with_the_cause() {
+fn invalid_files_are_rejected_with_the_cause() {
     let (ca, other) = (ca("ours"), ca("theirs"));
     let dir = tempfile::tempdir().expect("a directory");
     let late = ca.issue(&["member-1.plumeria", "member.plumeria"], true, 2020);
@@ -344,13 +344,13 @@ fn wrong_files_are_refused_with_the_cause() {
 }
 
 #[test]
-fn new_files_replace_the_old_ones_only_if_they_are_right() {
+fn new_files_replace_the_old_ones_only_if_they_are_valid() {
     run(async {
         let old = ca("old");
         let new = ca("new");
-        let (dir, member) = written(&old, &old.member(1), Some(1));
-        let (_old_dir, old_client) = written(&old, &old.client("indexer-7"), None);
-        let (_new_dir, new_client) = written(&new, &new.client("indexer-7"), None);
+        let (dir, member) = write_and_load(&old, &old.member(1), Some(1));
+        let (_old_dir, old_client) = write_and_load(&old, &old.client("indexer-7"), None);
+        let (_new_dir, new_client) = write_and_load(&new, &new.client("indexer-7"), None);
         let (endpoint, _outcomes) = server(member.clone()).await;
         let dials =
             async |client: &Tls| dial(Some((client, Expected::AnyMember)), &endpoint, &HELLO, DEADLINE).await.map(drop);
@@ -369,7 +369,7 @@ fn new_files_replace_the_old_ones_only_if_they_are_right() {
 }
 
 #[test]
-fn a_member_certificate_needs_both_uses_and_the_error_names_the_missing_one() {
+fn a_member_certificate_needs_both_key_usages_and_the_error_names_the_missing_one() {
     let ca = ca("ours");
     let dir = tempfile::tempdir().expect("a directory");
     let names = ["member-1.plumeria", "member.plumeria"];
@@ -388,7 +388,7 @@ fn a_member_certificate_needs_both_uses_and_the_error_names_the_missing_one() {
 }
 
 #[test]
-fn a_chain_that_does_not_begin_with_the_own_certificate_is_refused_with_its_position() {
+fn a_chain_that_does_not_start_with_the_leaf_certificate_is_rejected_with_its_position() {
     let ca = ca("ours");
     let dir = tempfile::tempdir().expect("a directory");
     let (certificate, key) = ca.member(1);
@@ -398,7 +398,7 @@ fn a_chain_that_does_not_begin_with_the_own_certificate_is_refused_with_its_posi
 }
 
 #[test]
-fn the_validity_ends_with_the_first_certificate_of_the_chain_that_expires() {
+fn a_chain_is_valid_until_its_earliest_certificate_expiry() {
     let root = ca("root");
     let dir = tempfile::tempdir().expect("a directory");
     let start_of = |year| std::time::SystemTime::from(rcgen::date_time_ymd(year, 1, 1));

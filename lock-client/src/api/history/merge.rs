@@ -14,7 +14,7 @@ pub(super) fn merge(query: &HistoryQuery, filter: &HistoryFilter, pages: Vec<His
     // A member omits most holds and waits that are shorter than its threshold, so the result is complete only above the
     // highest threshold.
     let threshold_ms = pages.iter().map(|page| page.threshold_ms).max().unwrap_or(0);
-    let gaps = pages.iter().map(|page| page.gaps.clone()).reduce(|a, b| common(&a, &b)).unwrap_or_default();
+    let gaps = pages.iter().map(|page| page.gaps.clone()).reduce(|a, b| intersect_gaps(&a, &b)).unwrap_or_default();
     let member_has_more = pages.iter().any(|page| page.more);
 
     // The pages overlap, and together can exceed the query's limit, so their records are selected again. The members
@@ -37,14 +37,14 @@ pub(super) fn merge(query: &HistoryQuery, filter: &HistoryFilter, pages: Vec<His
 
 /// The latest outages from all members. If a primary fails just after an outage, the next primary can report it again,
 /// in which case the first report is the accurate one.
-pub(super) fn outages(mut all: Vec<Outage>) -> Vec<Outage> {
+pub(super) fn merge_outages(mut all: Vec<Outage>) -> Vec<Outage> {
     all.sort_by_key(|outage| outage.end_ms);
     all.dedup_by(|later, kept| later.start_ms <= kept.start_ms.midpoint(kept.end_ms));
     all.split_off(all.len().saturating_sub(OUTAGES_MAX))
 }
 
 /// The intervals that are in both lists. Each takes its cause from the member that came closer to recording it.
-fn common(first: &[Gap], second: &[Gap]) -> Vec<Gap> {
+fn intersect_gaps(first: &[Gap], second: &[Gap]) -> Vec<Gap> {
     let mut gaps: Vec<Gap> = Vec::new();
     for (a, b) in first.iter().flat_map(|a| second.iter().map(move |b| (a, b))) {
         let gap =
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_have_each_record_once_despite_equal_starts_different_clocks_and_gaps() {
+    fn paging_returns_each_record_once_despite_equal_starts_clock_skew_and_gaps() {
         let record = |index: u64, clock_ms| wait(&format!("a.{}", index % 5), index / 5, clock_ms, 90);
         let query = query(Order::Latest, 3);
         let mut filter = HistoryFilter::default();
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_become_one_record_with_the_start_and_the_end_that_a_member_saw() {
+    fn copies_merge_into_one_record_with_the_observed_start_and_end() {
         let cut_off = Record { outcome: Ended::Ongoing, ..wait("a", 7, 10, 30) };
         let joined_late = Record { is_start_estimated: true, ..wait("a", 7, 25, 60) };
         let history = merge(&query(Order::Latest, 1), vec![page(vec![cut_off]), page(vec![joined_late])]);
@@ -137,11 +137,14 @@ mod tests {
     }
 
     #[test]
-    fn two_reports_of_one_outage_become_one_and_an_outage_that_follows_at_once_stays() {
+    fn two_reports_of_one_outage_are_merged_but_back_to_back_outages_are_not() {
         let shortest_lease_ms = None;
         let impact = Impact::NoSessions;
         let outage = |start_ms, end_ms| Outage { start_ms, end_ms, start_estimated: true, shortest_lease_ms, impact };
-        assert_eq!(outages(vec![outage(29, 60), outage(11, 31), outage(10, 30)]), [outage(10, 30), outage(29, 60)]);
+        assert_eq!(
+            merge_outages(vec![outage(29, 60), outage(11, 31), outage(10, 30)]),
+            [outage(10, 30), outage(29, 60)]
+        );
     }
 
     #[test]

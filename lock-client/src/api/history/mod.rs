@@ -112,7 +112,7 @@ pub async fn read_filtered(
     let mut outages = Vec::new();
     let mut identities = BTreeMap::new();
     let mut errors = Vec::new();
-    for answer in join_all(members.iter().map(|member| member.ask(query, filter))).await {
+    for answer in join_all(members.iter().map(|member| member.query_history(query, filter))).await {
         match answer {
             // A member with history disabled contributes nothing, but has not failed either.
             Ok((page, ..)) if page.gaps.iter().any(|gap| gap.cause == GapCause::Off) => {}
@@ -132,7 +132,7 @@ pub async fn read_filtered(
         return Err(why_no_history(&errors, &unanswered, !members.is_empty()));
     }
 
-    Ok(History { unanswered, identities, outages: merge::outages(outages), ..merge::merge(query, filter, pages) })
+    Ok(History { unanswered, identities, outages: merge::merge_outages(outages), ..merge::merge(query, filter, pages) })
 }
 
 /// Returns an error if the members belong to different clusters. A member without a cluster has cluster id 0.
@@ -173,7 +173,7 @@ struct Member {
 }
 
 impl Member {
-    async fn ask(&self, query: &HistoryQuery, filter: &HistoryFilter) -> Result<Answer, HistoryError> {
+    async fn query_history(&self, query: &HistoryQuery, filter: &HistoryFilter) -> Result<Answer, HistoryError> {
         let address = &self.address;
         let call = AuxiliaryCall::HistoryWithIdentities(Box::new((query.clone(), filter.clone())));
         match answer_of(address, self.connected.server.service.auxiliary(context(), call)).await {

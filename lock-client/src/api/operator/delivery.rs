@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_executed_repetition_settles_an_attempt_without_an_answer() {
+    fn only_an_executed_retry_settles_an_unanswered_attempt() {
         let lost = Err(Refusal::Unknown);
         let denied = Err(Refusal::Denied(String::new()));
         assert_eq!(delivery_after(&[]), (false, false));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use lock_protocol::{ForceRelease, ForcedGrant, Listed, Listing, LockName, Nesting, Page, PermitEntry, SessionEntry};
 
-use super::{Operator, another_answer};
+use super::{Operator, unexpected_answer};
 use crate::api::client::LOCKS_MAX;
 use crate::core::permit_watch::SemaphoreEntry;
 use crate::core::wait_graph::{Deadlock, WaitGraph};
@@ -100,7 +100,7 @@ impl Operator {
             // The limit counts the holders and waiters of all prefixes together. Beyond it, the graph is incomplete.
             while parties < LOCKS_MAX {
                 let listing = Listing::Waits { prefix: prefix.clone(), after: after.clone() };
-                let Listed::Waits { queues, next } = self.list(listing).await? else { return Err(another_answer()) };
+                let Listed::Waits { queues, next } = self.list(listing).await? else { return Err(unexpected_answer()) };
                 parties += queues.iter().map(|queue| queue.holders.len() + queue.waiters.len()).sum::<usize>();
                 all.extend(queues);
                 // A position that does not advance would return the same page forever.
@@ -168,7 +168,7 @@ impl Operator {
         let take = &take;
         collect(|last| {
             let page = self.list(listing(last));
-            async move { take(page.await?).map(|(entries, more)| Page { entries, more }).ok_or_else(another_answer) }
+            async move { take(page.await?).map(|(entries, more)| Page { entries, more }).ok_or_else(unexpected_answer) }
         })
         .await
     }

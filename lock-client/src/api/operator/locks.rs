@@ -6,7 +6,7 @@ use lock_protocol::{
 };
 
 use super::listings::collect;
-use super::{Operator, another_answer};
+use super::{Operator, unexpected_answer};
 use crate::api::client::LOCKS_MAX;
 use crate::error::QueryError;
 use crate::shell::connection::dial::context;
@@ -45,7 +45,7 @@ impl Operator {
         let limit = u32::try_from(limit.min(PAGE_MAX_ENTRIES)).unwrap_or(u32::MAX);
         match self.query(Query::Locks { prefix: prefix.to_owned(), after, limit }).await? {
             QueryAnswer::Locks { entries, more } => Ok((entries, more)),
-            QueryAnswer::Inspect(_) | QueryAnswer::Forced(_) | QueryAnswer::Kept { .. } => Err(another_answer()),
+            QueryAnswer::Inspect(_) | QueryAnswer::Forced(_) | QueryAnswer::Kept { .. } => Err(unexpected_answer()),
         }
     }
 
@@ -73,7 +73,7 @@ impl Operator {
     pub async fn inspect(&self, name: impl AsRef<str>) -> Result<LockEntry, QueryError> {
         match self.query(Query::Inspect { name: LockName::new(name)? }).await? {
             QueryAnswer::Inspect(entry) => Ok(entry),
-            QueryAnswer::Locks { .. } | QueryAnswer::Forced(_) | QueryAnswer::Kept { .. } => Err(another_answer()),
+            QueryAnswer::Locks { .. } | QueryAnswer::Forced(_) | QueryAnswer::Kept { .. } => Err(unexpected_answer()),
         }
     }
 
@@ -89,7 +89,7 @@ impl Operator {
         let call = AuxiliaryCall::Parked { prefix: lock.name.as_str().to_owned(), after: None };
         match self.call_auxiliary(call).await? {
             AuxiliaryAnswer::Parked(page) => Ok(page.entries.into_iter().find(|it| it.token == held.holder.token)),
-            _ => Err(another_answer()),
+            _ => Err(unexpected_answer()),
         }
     }
 
@@ -103,7 +103,7 @@ impl Operator {
             async move {
                 match self.call_auxiliary(call).await? {
                     AuxiliaryAnswer::Parked(page) => Ok(page),
-                    _ => Err(another_answer()),
+                    _ => Err(unexpected_answer()),
                 }
             }
         })
@@ -118,7 +118,7 @@ impl Operator {
         let limit = u32::try_from(PAGE_MAX_ENTRIES).unwrap_or(u32::MAX);
         match self.query(Query::Kept { after, limit }).await? {
             QueryAnswer::Kept { entries, more } => Ok((entries, more)),
-            _ => Err(another_answer()),
+            _ => Err(unexpected_answer()),
         }
     }
 

@@ -3,7 +3,7 @@
 use lock_protocol::{DeletedMarks, Job, Listed, Listing, LockName, Mark, Page};
 
 use super::listings::collect;
-use super::{Operator, another_answer};
+use super::{Operator, unexpected_answer};
 use crate::error::QueryError;
 use crate::shell::connection::dial::context;
 use crate::shell::connection::line::Service;
@@ -55,7 +55,7 @@ impl Operator {
     pub async fn marks_page(&self, prefix: &str, after: Option<LockName>) -> Result<Page<Mark>, QueryError> {
         match self.list(Listing::Marks { prefix: prefix.to_owned(), after }).await? {
             Listed::Marks { marks, more } => Ok(Page { entries: marks, more }),
-            _ => Err(another_answer()),
+            _ => Err(unexpected_answer()),
         }
     }
 

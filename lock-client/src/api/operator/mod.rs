@@ -46,7 +46,7 @@ pub(super) enum Via {
     Sessionless(Arc<Sessionless>),
 }
 
-pub(super) fn another_answer() -> QueryError {
+pub(super) fn unexpected_answer() -> QueryError {
     QueryError::Refused(
         "the cluster sent an unexpected response; check that the client and the members run compatible versions".into(),
     )

@@ -7,7 +7,7 @@ use lock_protocol::reservation::{Reservation, ReservationAnswer, ReservationCall
 use lock_protocol::{AuxiliaryAnswer, AuxiliaryCall, LockName, Page, SessionId};
 
 use super::listings::collect;
-use super::{Operator, another_answer};
+use super::{Operator, unexpected_answer};
 use crate::api::client::LockClient;
 use crate::error::QueryError;
 use crate::shell::connection::dial::context;
@@ -31,7 +31,7 @@ impl Operator {
         let answer = if is_change { self.change(ask).await } else { self.call(ask).await };
         match answer? {
             AuxiliaryAnswer::Reservation(answer) => Ok(answer),
-            _ => Err(another_answer()),
+            _ => Err(unexpected_answer()),
         }
     }
 
@@ -59,7 +59,7 @@ impl Operator {
     async fn list_reservations(&self, call: AuxiliaryCall) -> Result<Page<Reservation>, QueryError> {
         match self.call_auxiliary(call).await? {
             AuxiliaryAnswer::Reservations(page) => Ok(page),
-            _ => Err(another_answer()),
+            _ => Err(unexpected_answer()),
         }
     }
 }

@@ -81,7 +81,7 @@ impl<W> CachedLock<W> {
         let grant = Grant { mode: Mode::Shared, ..before };
         let is_still_held = *outcome == Outcome::Downgraded && grant.token > self.forced;
         if !is_still_held {
-            return self.on_unknown_to_server(grant);
+            return self.on_grant_unknown_to_server(grant);
         }
 
         let yielding = if revoked { Some(self.yielding(None, now_ns, FirstTurn::NotOwed)) } else { None };

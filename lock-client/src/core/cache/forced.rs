@@ -69,7 +69,7 @@ impl<W> CachedLock<W> {
     }
 
     /// The server does not know the grant, because an operator ended it. The notice may still arrive.
-    pub(super) fn on_unknown_to_server(&mut self, grant: Grant) {
+    pub(super) fn on_grant_unknown_to_server(&mut self, grant: Grant) {
         self.forced = self.forced.max(grant.token);
         self.state = State::Forced { token: self.forced, hook: None, valid_until_ns: None };
     }

@@ -48,7 +48,7 @@
 //!   unless the waiter joins shared users. The client releases the grant and requests the lock again.
 //! - **No waiter starves (L14).** Waiters are served in order, and a waiting exclusive user blocks later shared ones. A
 //!   yielding lock serves only users that were already waiting: at most [`YIELD_STARTS_MAX`], within
-//!   [`YIELD_STARTS_NS`]. The first user after a grant is always served, so that every hand-over of a busy lock is
+//!   [`YIELD_WINDOW_NS`]. The first user after a grant is always served, so that every hand-over of a busy lock is
 //!   useful. The release requests the lock again for the remaining waiters.
 
 pub(crate) mod acquisitions;
@@ -88,7 +88,7 @@ use waiter::{LocalWaiter, Upgrader, Want};
 /// delay those sessions, and a lower one would move the lock between sessions more often.
 pub const YIELD_STARTS_MAX: u32 = 16;
 /// How long a lock may keep serving local users while other sessions are waiting for it, in ns.
-pub(crate) const YIELD_STARTS_NS: u64 = 5_000_000;
+pub(crate) const YIELD_WINDOW_NS: u64 = 5_000_000;
 
 /// The period during which the session holds the lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -245,7 +245,7 @@ impl<W> CachedLock<W> {
     /// shares the lock, the session releases it, so the next user gets a later grant.
     pub fn end_uncached(&mut self, term: u64, token: FencingToken, step: &mut Step<'_, W>) {
         self.end_cached(term, token);
-        let given_up = self.given_up();
+        let given_up = self.fully_yielded();
         if self.users == 0
             && let State::Held { grant, yielding } = &mut self.state
             && grant.token == token
@@ -291,12 +291,12 @@ impl<W> CachedLock<W> {
     pub fn settle(&mut self, step: &mut Step<'_, W>) {
         self.advance(step);
         self.note_contention(step.now_ns);
-        debug_assert!(self.is_sound(), "{} has {} users in {:?}", self.name, self.users, self.state);
+        debug_assert!(self.invariants_hold(), "{} has {} users in {:?}", self.name, self.users, self.state);
     }
 
     /// Whether the users are consistent with each other and with the state, and the grant in use is not dead (L23).
     /// Only used in assertions.
-    fn is_sound(&self) -> bool {
+    fn invariants_hold(&self) -> bool {
         let fits_state = match self.state {
             State::Held { grant, .. } => {
                 let covers_users = grant.mode == Mode::Exclusive || !self.exclusive;
@@ -341,8 +341,8 @@ impl<W> CachedLock<W> {
                 self.state = State::Unknown;
                 self.ask(step);
             }
-            State::Releasing { number, token, requeue: None } => self.ask_during_release(number, token, step),
-            State::Asking { number, mode, queued } if !self.is_asked_for(mode) => {
+            State::Releasing { number, token, requeue: None } => self.reacquire_during_release(number, token, step),
+            State::Asking { number, mode, queued } if !self.is_request_still_useful(mode) => {
                 self.cancel_acquire(number, queued, step)
             }
             // Neither a user nor the hook can still write, so the server may grant the lock again (L23).
@@ -355,7 +355,7 @@ impl<W> CachedLock<W> {
 
     /// Requests the lock again if a user wants it, without waiting for the answer to its release. If that release has
     /// not been sent yet, one request does both.
-    fn ask_during_release(&mut self, release: RequestNumber, token: FencingToken, step: &mut Step<'_, W>) {
+    fn reacquire_during_release(&mut self, release: RequestNumber, token: FencingToken, step: &mut Step<'_, W>) {
         let Some(mode) = self.wanted_mode() else { return };
         // A transfer carries no acquire, so that its rejection affects no waiter.
         let is_transfer = step.outbox.tickets.uses.contains_key(&release);
@@ -432,9 +432,9 @@ impl<W> CachedLock<W> {
 
     /// Whether the grant requested in this mode is still useful. An exclusive grant is not useful if the first waiter
     /// wants the lock shared, because it would keep other sessions from sharing the lock.
-    fn is_asked_for(&self, mode: Mode) -> bool {
+    fn is_request_still_useful(&self, mode: Mode) -> bool {
         let is_too_much = mode == Mode::Exclusive && !self.waits_exclusively();
-        !self.waiters.is_empty() && !self.is_deserted() && !is_too_much
+        !self.waiters.is_empty() && !self.is_abandoned_by_set() && !is_too_much
     }
 
     /// Requests the lock for the first waiter, if there is one. The client has no grant, and at most a plain
@@ -515,14 +515,14 @@ impl<W> CachedLock<W> {
             to,
             last_waiter,
             starts_left: YIELD_STARTS_MAX,
-            starts_until_ns: now_ns.saturating_add(YIELD_STARTS_NS),
+            starts_until_ns: now_ns.saturating_add(YIELD_WINDOW_NS),
             owes_first: first_turn == FirstTurn::Owed,
             revoked_ns: now_ns,
         }
     }
 
     /// The state of a grant that serves no more users.
-    fn given_up(&self) -> Yielding {
+    fn fully_yielded(&self) -> Yielding {
         Yielding { starts_left: 0, ..self.yielding(None, 0, FirstTurn::NotOwed) }
     }
 

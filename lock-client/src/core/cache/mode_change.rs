@@ -62,7 +62,7 @@ impl<W> CachedLock<W> {
         let held = grant.filter(|grant| grant.token > self.forced);
         match held {
             Some(grant) => self.hold(grant, revoked, step.now_ns),
-            None => self.on_unknown_to_server(before),
+            None => self.on_grant_unknown_to_server(before),
         }
 
         // A user that is still waiting always gets a guard. A dead guard stays as it was.
@@ -95,7 +95,7 @@ impl<W> CachedLock<W> {
 
     /// Whether the guard is valid while the lease is in force.
     pub(super) fn is_alive(&self, guard: GuardKey) -> bool {
-        let counts = guard.term == self.term || (!self.closed && self.grace_of(guard).is_some());
+        let counts = guard.term == self.term || (!self.closed && self.grace_index(guard).is_some());
         counts && guard.token > self.forced
     }
 }

@@ -48,14 +48,14 @@ impl<W> CachedLock<W> {
                     // answers a resent acquire with its current state, and so with the grant.
                     step.outbox.ask_again(*number, self.name.clone(), *mode);
                 }
-                self.remember(token, target)
+                self.store_early_revoke(token, target)
             }
-            State::Claiming(_) => self.remember(token, target),
+            State::Claiming(_) => self.store_early_revoke(token, target),
             // A release can request the lock again, and a higher token refers to that next grant.
-            State::Releasing { token: released, .. } if *released < token => self.remember(token, target),
+            State::Releasing { token: released, .. } if *released < token => self.store_early_revoke(token, target),
             // A rejected upgrade keeps the grant, and a successful one begins a later grant. The revoke may refer to
             // either.
-            State::Upgrading { grant, .. } if grant.token <= token => self.remember(token, target),
+            State::Upgrading { grant, .. } if grant.token <= token => self.store_early_revoke(token, target),
 
             // In these two states, the client expects no grant, so it releases the revoked one (L12).
             State::Gathering { .. } => {
@@ -103,7 +103,7 @@ impl<W> CachedLock<W> {
 
     /// Called when the server has repeated all outstanding revokes since this boot time, in ns, so that any older
     /// revoke no longer applies.
-    pub(crate) fn end_revoke_before(&mut self, asked_ns: u64, step: &mut Step<'_, W>) {
+    pub(crate) fn clear_revoke_older_than(&mut self, asked_ns: u64, step: &mut Step<'_, W>) {
         if self.is_revoked_under_readers()
             && let State::Held { yielding, .. } = &mut self.state
             && yielding.is_some_and(|yielding| yielding.revoked_ns < asked_ns)
@@ -115,7 +115,7 @@ impl<W> CachedLock<W> {
 
     /// Stores a revoke until its grant arrives. Returns false and keeps the stored revoke, unless this one is for a
     /// later grant or lets the session keep less of the same grant.
-    fn remember(&mut self, token: FencingToken, target: Option<Mode>) -> bool {
+    fn store_early_revoke(&mut self, token: FencingToken, target: Option<Mode>) -> bool {
         let is_news =
             self.remembered.is_none_or(|(known, lowest)| known < token || (known == token && lowest > target));
         if is_news {

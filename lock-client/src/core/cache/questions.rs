@@ -43,7 +43,7 @@ impl<W> CachedLock<W> {
 
     /// Answers a question from the primary (L45): whether a local user has a valid guard that conflicts with this mode.
     /// `live_term` is the lease term, if the lease is in force.
-    pub(crate) fn has_valid_user_against(&self, mode: Mode, live_term: Option<u64>) -> bool {
+    pub(crate) fn has_conflicting_valid_user(&self, mode: Mode, live_term: Option<u64>) -> bool {
         // The users of a forced grant still count, and so does one that has given up its guard for an upgrade.
         let has_grant = matches!(self.state, State::Held { .. } | State::Flushing { .. } | State::Downgrading { .. });
         has_grant && self.is_used_against(mode) && !self.closed && live_term == Some(self.term)
@@ -55,7 +55,7 @@ impl<W> CachedLock<W> {
     }
 
     /// Whether the lock is not cached, and no local user holds it or is waiting for it.
-    pub(crate) fn is_foreign(&self) -> bool {
+    pub(crate) fn is_unused_locally(&self) -> bool {
         self.users == 0 && self.waiters.is_empty() && !matches!(self.state, State::Held { .. })
     }
 

@@ -14,10 +14,10 @@ use super::{CachedLock, GuardKey, State, Step};
 /// The score if all recent trials were won.
 const SCORE_MAX: u16 = u16::MAX;
 /// Each trial makes up one part in this many of the score, so 17 lost trials halve it.
-const MEMORY: u16 = 24;
+const SCORE_WINDOW: u16 = 24;
 /// Lower scores are raised to this one, which gives one grant in 64 a trial, so that the client notices when caching
 /// pays off again.
-const SCORE_LEAST: u16 = SCORE_MAX / 8;
+const SCORE_FLOOR: u16 = SCORE_MAX / 8;
 
 /// When a client keeps a lock after its acquisition ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +40,7 @@ impl Score {
     pub(crate) const FIRST: Score = Score(SCORE_MAX);
 
     pub(crate) fn after(self, is_won: bool) -> Score {
-        Score(if is_won { self.0 + (SCORE_MAX - self.0) / MEMORY } else { self.0 - self.0 / MEMORY })
+        Score(if is_won { self.0 + (SCORE_MAX - self.0) / SCORE_WINDOW } else { self.0 - self.0 / SCORE_WINDOW })
     }
 
     /// Whether this grant gets a trial. Up to a score of one half, the probability is the square of the score. Trials
@@ -49,10 +49,10 @@ impl Score {
     ///
     /// Grants are chosen by a hash of the token, because a counter could pick the same locks in every iteration of a
     /// loop.
-    pub(crate) fn favours(self, token: FencingToken) -> bool {
+    pub(crate) fn selects_for_trial(self, token: FencingToken) -> bool {
         let mut hash = token.0.wrapping_mul(0x9E37_79B9_7F4A_7C15);
         hash = (hash ^ hash >> 32).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-        self.0 > SCORE_MAX / 2 || hash >> 32 < u64::from(self.0.max(SCORE_LEAST)).pow(2)
+        self.0 > SCORE_MAX / 2 || hash >> 32 < u64::from(self.0.max(SCORE_FLOOR)).pow(2)
     }
 }
 
@@ -104,7 +104,7 @@ impl<W> CachedLock<W> {
 
     /// Releases the grant, either immediately or once the lease is in force again.
     pub(crate) fn give_up(&mut self, step: &mut Step<'_, W>) {
-        let given_up = self.given_up();
+        let given_up = self.fully_yielded();
         if let State::Held { yielding, .. } = &mut self.state {
             *yielding = Some(given_up);
         }
@@ -136,10 +136,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_share_of_trials_follows_the_score_whatever_the_distance_of_the_tokens() {
+    fn trial_rate_follows_the_score_regardless_of_token_spacing() {
         for (score, expected) in [(0, 1000), (SCORE_MAX / 4, 4000), (SCORE_MAX / 2, 16_000), (SCORE_MAX, 64_000)] {
             for distance in [1, 2, 3, 16, 32, 89, 144, 1000, 4096] {
-                let tried = (1..=64_000).filter(|grant| Score(score).favours(FencingToken(grant * distance))).count();
+                let tried =
+                    (1..=64_000).filter(|grant| Score(score).selects_for_trial(FencingToken(grant * distance))).count();
                 assert!(
                     tried.abs_diff(expected) < expected / 6,
                     "{tried} trials with {score} at a distance of {distance}"

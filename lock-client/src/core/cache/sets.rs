@@ -57,7 +57,7 @@ impl<W> CachedLock<W> {
     }
 
     /// Whether the set that requested the lock has stopped waiting for it.
-    pub(super) fn is_deserted(&self) -> bool {
+    pub(super) fn is_abandoned_by_set(&self) -> bool {
         self.assembling.is_some() && self.front_set() != self.assembling
     }
 

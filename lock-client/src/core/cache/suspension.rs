@@ -24,19 +24,19 @@ impl<W> CachedLock<W> {
 
     /// Whether any user with a grace period counts, whether valid or suspended.
     #[inline]
-    pub(crate) fn has_graces(&self) -> bool {
+    pub(crate) fn has_grace_users(&self) -> bool {
         !self.graces.is_empty() && !self.closed
     }
 
     /// A guard's index in `graces`.
-    pub(super) fn grace_of(&self, guard: GuardKey) -> Option<usize> {
+    pub(super) fn grace_index(&self, guard: GuardKey) -> Option<usize> {
         self.graces.iter().position(|grace| *grace == (guard.term, guard.grace) && guard.token > self.uncounted)
     }
 
     /// The first step in ending an acquisition. Returns the lease term with which the caller should end it.
     #[inline]
     pub(crate) fn end_grace(&mut self, guard: GuardKey) -> u64 {
-        let Some(at) = self.grace_of(guard) else { return guard.term };
+        let Some(at) = self.grace_index(guard) else { return guard.term };
         self.graces.swap_remove(at);
         if !self.closed {
             return self.term;
@@ -55,7 +55,7 @@ impl<W> CachedLock<W> {
 
     /// Marks suspended users as lost if their grace period has expired. `is_over` receives the first lease term and the
     /// grace period.
-    pub(crate) fn end_graces(&mut self, is_over: impl Fn(u64, Grace) -> bool) {
+    pub(crate) fn expire_grace_periods(&mut self, is_over: impl Fn(u64, Grace) -> bool) {
         let lost = self.graces.extract_if(.., |(began, grace)| *began < self.term && is_over(*began, *grace)).count();
         self.lose_users(lost as u32);
     }
@@ -68,7 +68,7 @@ impl<W> CachedLock<W> {
             return self.forget_unused_guarantee();
         }
 
-        let given_up = self.given_up();
+        let given_up = self.fully_yielded();
         match &mut self.state {
             // Further shared users may join those that remain. Like a grant with a value, this one is released
             // after its last acquisition ends.

@@ -47,7 +47,7 @@ impl<W> CachedLock<W> {
     /// Queues a local user that has a ticket. It is answered by an effect of this step or a later one.
     pub(crate) fn claim(&mut self, secret: TicketSecret, waiter: W, step: &mut Step<'_, W>) -> WaiterId {
         // A claim would remove a set from all its queues, but the set's other locks would not find out.
-        if self.assembling.is_some() && !self.is_deserted() {
+        if self.assembling.is_some() && !self.is_abandoned_by_set() {
             step.effects.extend(self.waiters.pop_front().map(|set| Effect::Dissolve { waiter: set.waiter }));
         }
         let id = self.next_id();

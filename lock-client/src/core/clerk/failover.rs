@@ -22,46 +22,49 @@ use crate::core::clock::{Clocks, after};
 use crate::core::connection::{Connection, Health, Origin};
 use crate::core::exchange::Departure;
 use crate::core::pool::{PoolEvent, SocketId};
-use crate::core::search::{LeftState, Search};
+use crate::core::search::{OldConnectionState, Search};
 use crate::core::session_events::Stage;
 use crate::core::shared_session::{LockTable, SharedSession};
 use crate::core::upkeep;
 
 impl<L: SharedSession> Clerk<L> {
     /// Does any work that is due on the spare connections.
-    pub(super) fn act_on_other_members(&mut self, now_ns: u64) {
+    pub(super) fn drive_spare_connections(&mut self, now_ns: u64) {
         if let Some(connection) = &self.connection {
-            self.follow_health(now_ns, connection.health(now_ns, &self.pool.pace));
+            self.react_to_health(now_ns, connection.health(now_ns, &self.pool.pace));
         }
 
         let mut greetings = Vec::new();
         if let Some(search) = &mut self.search {
-            search.lease_end_ns = self.sessions.shortest().map_or(0, |shortest| shortest.session().deadline_ns());
+            search.lease_end_ns =
+                self.sessions.shortest_lease_session().map_or(0, |shortest| shortest.session().deadline_ns());
             greetings = search.act(&mut self.pool, now_ns);
         } else if let Some(connection) = &mut self.connection {
             self.upkeep.act(&mut self.pool, now_ns, &self.peer, connection);
         }
-        self.pass_on_pool_effects();
+        self.forward_pool_effects();
         for socket in greetings {
-            self.offer(socket);
+            self.send_greeting(socket);
         }
     }
 
-    /// The boot time at which [`Clerk::act_on_other_members`] next has work to do, in ns.
+    /// The boot time at which [`Clerk::drive_spare_connections`] next has work to do, in ns.
     pub(super) fn next_failover_ns(&self) -> Option<u64> {
         let Some(connection) = &self.connection else { return self.search.as_ref()?.next_ns };
         let times_ns = match &self.search {
             None => {
                 let upkeep_ns = self.upkeep.next_ns(&self.pool, connection);
-                [Some(upkeep_ns), connection.late_ns(&self.pool.pace), connection.silent_ns()]
+                [Some(upkeep_ns), connection.late_ns(&self.pool.pace), connection.silence_deadline_ns()]
             }
-            Some(search) if search.left_state == LeftState::Late => [search.next_ns, None, connection.silent_ns()],
+            Some(search) if search.left_state == OldConnectionState::Late => {
+                [search.next_ns, None, connection.silence_deadline_ns()]
+            }
             Some(search) => [search.next_ns, None, None],
         };
         times_ns.into_iter().flatten().min()
     }
 
-    fn pass_on_pool_effects(&mut self) {
+    fn forward_pool_effects(&mut self) {
         // Only attached sessions sweep on a timer, so a search sweeps at each of its steps.
         if self.connection.is_none() && !self.pool.effects.is_empty() {
             self.sweep_full_caches();
@@ -78,12 +81,12 @@ impl<L: SharedSession> Clerk<L> {
 
     // ----- the start and the end of a search
 
-    fn follow_health(&mut self, now_ns: u64, health: Health) {
+    fn react_to_health(&mut self, now_ns: u64, health: Health) {
         if health == Health::Responsive {
             return self.end_search();
         }
         let mut search = self.take_search(now_ns);
-        search.left_state = if health == Health::Late { LeftState::Late } else { LeftState::Silent };
+        search.left_state = if health == Health::Late { OldConnectionState::Late } else { OldConnectionState::Silent };
         self.search = Some(search);
         if health == Health::Silent {
             self.report_disconnected("the member is not responding");
@@ -98,7 +101,7 @@ impl<L: SharedSession> Clerk<L> {
         }
         // The trouble began before the client noticed it, perhaps even on an earlier connection.
         let oldest_call_ns = self.connection.as_ref().and_then(Connection::oldest_call_ns);
-        let renewal_due_ns = self.sessions.shortest().map(|shortest| shortest.session().renewal_due_ns());
+        let renewal_due_ns = self.sessions.shortest_lease_session().map(|shortest| shortest.session().renewal_due_ns());
         let trouble_ns = oldest_call_ns.into_iter().chain(renewal_due_ns).fold(now_ns, u64::min);
         Search::begin(&mut self.pool, now_ns, trouble_ns, Some(self.peer.clone()))
     }
@@ -113,12 +116,12 @@ impl<L: SharedSession> Clerk<L> {
         self.pool.close_member(self.peer.member);
         if self.is_disconnected {
             self.is_disconnected = false;
-            self.attach_again();
+            self.reattach();
         }
     }
 
     /// The search may have attached the sessions to another connection, and notices may have gone there (L11, L16).
-    fn attach_again(&mut self) {
+    fn reattach(&mut self) {
         let Some(connection) = &mut self.connection else { return };
         connection.attach_all(self.sessions.ids());
         for Entry { locks, exchange, .. } in self.sessions.all() {
@@ -136,15 +139,15 @@ impl<L: SharedSession> Clerk<L> {
     }
 
     /// Leaves the current connection, and searches for the primary.
-    pub(super) fn depart(&mut self, now_ns: u64, departure: Departure) {
+    pub(super) fn leave_and_search(&mut self, now_ns: u64, departure: Departure) {
         if self.connection.is_none() {
             return;
         }
         self.report_disconnected(departure.reason());
         let is_sudden = self.search.is_none();
         let mut search = self.take_search(now_ns);
-        search.left_state = LeftState::Gone;
-        let socket = self.leave().expect("there is a connection");
+        search.left_state = OldConnectionState::Gone;
+        let socket = self.leave_connection().expect("there is a connection");
         match departure {
             // The member may become active again, or report its successor.
             Departure::Rejected(rejection) => {
@@ -169,7 +172,7 @@ impl<L: SharedSession> Clerk<L> {
 
     /// Ends every session's exchange. The next connection resends their unanswered requests. The caller must add the
     /// returned connection to the pool, or close it.
-    fn leave(&mut self) -> Option<SocketId> {
+    fn leave_connection(&mut self) -> Option<SocketId> {
         self.connection.take()?;
         let socket = self.pool.new_socket();
         self.effects.push(ClerkEffect::Leave(socket));
@@ -184,7 +187,7 @@ impl<L: SharedSession> Clerk<L> {
     // ----- the move
 
     /// Sends the greeting, which attaches as many sessions as fit into one request.
-    fn offer(&mut self, socket: SocketId) {
+    fn send_greeting(&mut self, socket: SocketId) {
         let proofs = self.sessions.proofs(self.sessions.ids().take(SESSIONS_IN_CALL_MAX));
         self.offered.retain(|earlier, _| self.pool.spare(*earlier).is_some());
         self.offered.insert(socket, proofs.iter().map(|proof| proof.session).collect());
@@ -218,12 +221,12 @@ impl<L: SharedSession> Clerk<L> {
     fn adopt(&mut self, now_ns: u64, socket: SocketId, offered: Vec<SessionId>) {
         let peer = self.pool.take(socket).expect("a connection that has answered is in the pool").peer;
         self.report_disconnected("the member is not responding, and another member has become the primary");
-        if let Some(former) = self.leave() {
+        if let Some(former) = self.leave_connection() {
             self.pool.add(former, self.peer.clone());
         }
         self.pool.close_member(peer.member);
         self.pool.cancel_dials(|_| true);
-        self.pass_on_pool_effects();
+        self.forward_pool_effects();
         self.effects.push(ClerkEffect::Adopt(socket));
 
         self.peer = peer;
@@ -242,7 +245,7 @@ impl<L: SharedSession> Clerk<L> {
         for entry in self.sessions.all() {
             entry.locks.end(Stage::Lost);
         }
-        self.depart(now_ns, Departure::failed("the member's cluster was replaced"));
+        self.leave_and_search(now_ns, Departure::failed("the member's cluster was replaced"));
         self.pool.close_spares(|_| true);
         self.pool.addresses.members.clear();
         self.search = Some(Search::begin(&mut self.pool, now_ns, now_ns, None));

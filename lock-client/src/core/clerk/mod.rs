@@ -113,7 +113,7 @@ impl<L: SharedSession> Clerk<L> {
     }
 
     /// Whether the clerk has sessions.
-    pub(crate) fn is_needed(&self) -> bool {
+    pub(crate) fn has_sessions(&self) -> bool {
         self.sessions.len() > 0
     }
 
@@ -150,7 +150,7 @@ impl<L: SharedSession> Clerk<L> {
             connection.heard_ns = now.boot_ns;
         }
         if let Err(departure) = self.dispatch(now, event) {
-            self.depart(now.boot_ns, departure);
+            self.leave_and_search(now.boot_ns, departure);
         }
     }
 
@@ -213,15 +213,15 @@ impl<L: SharedSession> Clerk<L> {
         let mut due = std::mem::take(&mut self.due);
         self.sessions.take_due(now, &mut due);
         // The connection limits the number of unanswered calls. Sessions that have been waiting for room go first.
-        while let Some((session, priority)) = self.connection.as_mut().and_then(Connection::unblock) {
-            self.visit(now, session, Some(priority), &mut visited);
+        while let Some((session, priority)) = self.connection.as_mut().and_then(Connection::dequeue_blocked) {
+            self.service_session(now, session, Some(priority), &mut visited);
         }
         for session in due.drain(..) {
-            self.visit(now, session, None, &mut visited);
+            self.service_session(now, session, None, &mut visited);
         }
         self.due = due;
         self.update_pace();
-        self.act_on_other_members(now.boot_ns);
+        self.drive_spare_connections(now.boot_ns);
         self.act_on_connection(now.boot_ns);
         std::mem::take(&mut self.effects)
     }
@@ -235,7 +235,13 @@ impl<L: SharedSession> Clerk<L> {
 
     /// Does whatever is due for one session, and schedules its next visit. A session that has ended is removed instead.
     /// `turn` is set if the session has been waiting for room on the connection and is next in line.
-    fn visit(&mut self, now: Clocks, session: SessionId, turn: Option<Priority>, visited: &mut impl FnMut(&L)) {
+    fn service_session(
+        &mut self,
+        now: Clocks,
+        session: SessionId,
+        turn: Option<Priority>,
+        visited: &mut impl FnMut(&L),
+    ) {
         let Some(Entry { locks, exchange, .. }) = self.sessions.get(session) else { return };
         let locks = &**locks;
         let is_over = locks.stage().is_over();
@@ -267,15 +273,15 @@ impl<L: SharedSession> Clerk<L> {
         }
         visited(locks);
 
-        let next_ns = Self::next_visit_ns(locks, now, exchange_ns);
-        self.sessions.plan(session, next_ns);
+        let next_ns = Self::next_service_ns(locks, now, exchange_ns);
+        self.sessions.set_wake_time(session, next_ns);
         if let Err(departure) = result {
-            self.depart(now.boot_ns, departure);
+            self.leave_and_search(now.boot_ns, departure);
         }
     }
 
     /// The earliest boot time at which a session's exchange, lease, guarantees or hot locks need attention, in ns.
-    fn next_visit_ns(locks: &L, now: Clocks, exchange_ns: Option<u64>) -> Option<u64> {
+    fn next_service_ns(locks: &L, now: Clocks, exchange_ns: Option<u64>) -> Option<u64> {
         let lease_end_ns = {
             let lease = locks.session();
             if lease.is_live() { Some(lease.end_ns(now)) } else { None }
@@ -296,7 +302,7 @@ impl<L: SharedSession> Clerk<L> {
         while let Some(keep_alives) = connection.next_renewal(now_ns) {
             self.effects.push(ClerkEffect::Renew(keep_alives));
         }
-        if connection.asks_members(now_ns, &self.pool.pace) {
+        if connection.should_request_members(now_ns, &self.pool.pace) {
             self.effects.push(ClerkEffect::AskMembers);
         }
     }
@@ -307,7 +313,7 @@ impl<L: SharedSession> Clerk<L> {
         let Pool { pace, spares, addresses, .. } = &self.pool;
         let Some(connection) = &mut self.connection else { return };
         // The primary's ticks follow the shortest lease, so that session's timings are right for the others too.
-        if let Some(shortest) = self.sessions.shortest() {
+        if let Some(shortest) = self.sessions.shortest_lease_session() {
             let session = shortest.session();
             connection.silence_timeout = session.silence_timeout() + pace.spread();
             connection.renewal_due = renewal_due(&session, pace.spread());

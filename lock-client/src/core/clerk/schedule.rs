@@ -69,7 +69,7 @@ impl<L: SharedSession> Schedule<L> {
     }
 
     pub(super) fn remove(&mut self, id: SessionId) {
-        self.plan(id, None);
+        self.set_wake_time(id, None);
         let Some(entry) = self.entries.remove(&id) else { return };
         let lease = entry.locks.session().lease();
         self.leases.remove(&(lease, id));
@@ -84,7 +84,7 @@ impl<L: SharedSession> Schedule<L> {
     }
 
     /// The session with the shortest lease.
-    pub(super) fn shortest(&self) -> Option<&L> {
+    pub(super) fn shortest_lease_session(&self) -> Option<&L> {
         let (_, id) = self.leases.first()?;
         Some(&self.entries.get(id)?.locks)
     }
@@ -117,7 +117,7 @@ impl<L: SharedSession> Schedule<L> {
     }
 
     /// Sets the boot time at which the session is due, in ns.
-    pub(super) fn plan(&mut self, id: SessionId, wake_ns: Option<u64>) {
+    pub(super) fn set_wake_time(&mut self, id: SessionId, wake_ns: Option<u64>) {
         let Some(entry) = self.entries.get_mut(&id).filter(|entry| entry.wake_ns != wake_ns) else { return };
         if let Some(planned_ns) = std::mem::replace(&mut entry.wake_ns, wake_ns) {
             self.by_time.remove(&(planned_ns, id));
@@ -139,7 +139,7 @@ impl<L: SharedSession> Schedule<L> {
         while let Some(&(wake_ns, id)) = self.by_time.first()
             && wake_ns <= now.boot_ns
         {
-            self.plan(id, None);
+            self.set_wake_time(id, None);
             self.wake(id);
         }
 

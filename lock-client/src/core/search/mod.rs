@@ -24,19 +24,19 @@ use wire::{DialError, Endpoint};
 use crate::core::addresses::Peer;
 use crate::core::clock::after;
 use crate::core::pool::{Call, Pool, PoolEffect, PoolEvent, Progress, SocketId, Spare};
-use next_address::Lead;
+use next_address::PrimaryHint;
 
 /// A member's reply that it will not serve the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Rejection {
     /// For logs and error messages.
     pub(crate) answer: String,
-    pub(crate) primary: Named,
+    pub(crate) primary: ReportedPrimary,
 }
 
 /// What a rejection says about the primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Named {
+pub(crate) enum ReportedPrimary {
     Nobody,
     /// The member is the primary, but the call must be repeated.
     Itself,
@@ -49,9 +49,11 @@ impl From<Refusal> for Rejection {
     fn from(refusal: Refusal) -> Self {
         let answer = refusal.to_string();
         let primary = match refusal {
-            Refusal::Busy(_) => Named::Itself,
-            Refusal::NotPrimary { hint } => hint.and_then(|it| it.parse().ok()).map_or(Named::Hidden, Named::Address),
-            _ => Named::Nobody,
+            Refusal::Busy(_) => ReportedPrimary::Itself,
+            Refusal::NotPrimary { hint } => {
+                hint.and_then(|it| it.parse().ok()).map_or(ReportedPrimary::Hidden, ReportedPrimary::Address)
+            }
+            _ => ReportedPrimary::Nobody,
         };
         Rejection { answer, primary }
     }
@@ -62,12 +64,12 @@ impl From<Refusal> for Rejection {
 pub(crate) struct Search {
     /// The current or last connection, if the client has had one.
     left: Option<Peer>,
-    pub(crate) left_state: LeftState,
+    pub(crate) left_state: OldConnectionState,
     /// The *backstop*: the time at which connections older than the search stop postponing dials.
     backstop_ns: u64,
     /// When the shortest lease expires, or 0 if there is no session. Renewals on a late connection can still extend it.
     pub(crate) lease_end_ns: u64,
-    lead: Option<Lead>,
+    lead: Option<PrimaryHint>,
     /// The addresses dialled in this round.
     dialled: Vec<Endpoint>,
     rounds: u32,
@@ -84,7 +86,7 @@ pub(crate) struct Search {
 
 /// What has become of the connection that the sessions were using.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum LeftState {
+pub(crate) enum OldConnectionState {
     /// It still counts as a route to its member.
     Late,
     /// It is open, so its member may be hung.
@@ -111,7 +113,7 @@ impl Search {
         let step = trusts_spares.then_some(Step { began_ns: now_ns, socket: None });
         Search {
             left,
-            left_state: LeftState::Gone,
+            left_state: OldConnectionState::Gone,
             backstop_ns,
             lease_end_ns: 0,
             lead: None,
@@ -139,7 +141,7 @@ impl Search {
     }
 
     /// Ends all pauses no later than this time.
-    pub(crate) fn hurry(&mut self, pool: &mut Pool, latest_ns: u64) {
+    pub(crate) fn cap_pauses(&mut self, pool: &mut Pool, latest_ns: u64) {
         self.next_ns = self.next_ns.map(|next_ns| next_ns.min(latest_ns));
         self.pause_end_ns = self.pause_end_ns.min(latest_ns);
         self.next_round_ns = self.next_round_ns.min(latest_ns);
@@ -196,7 +198,7 @@ impl Search {
         }
         // While the current connection is open, a member may be hung, and a load balancer can pick it again.
         let interval = pool.pace.redial_interval();
-        if self.left_state == LeftState::Gone { interval } else { interval / 2 }
+        if self.left_state == OldConnectionState::Gone { interval } else { interval / 2 }
     }
 
     fn end_step_if_over(&mut self, pool: &mut Pool, now_ns: u64) {
@@ -221,7 +223,7 @@ impl Search {
         self.lead.take_if(|lead| {
             pool.spare(lead.source).is_none() && lead.member.and_then(|id| pool.spare_to(id)).is_none()
         });
-        if self.has_way_to_lead(pool, now_ns) {
+        if self.has_route_to_hinted_primary(pool, now_ns) {
             return;
         }
         if !self.dialled.is_empty() && self.next_address(pool, now_ns).is_none() {
@@ -276,7 +278,8 @@ impl Search {
             }
             PoolEvent::Status { primary } => match pool.on_answer(socket) {
                 Some(Call::Inquiry) => {
-                    let lead = primary.map(|member| Lead { member: Some(member), endpoint: None, source: socket });
+                    let lead =
+                        primary.map(|member| PrimaryHint { member: Some(member), endpoint: None, source: socket });
                     self.count_rejection(pool, now_ns, socket, lead);
                 }
                 Some(Call::Verification) if primary.is_none() => pool.close(socket),
@@ -309,7 +312,7 @@ impl Search {
             pool.add(socket, peer);
             pool.spare(socket).expect("it was added").progress.opened_ns = Some(now_ns);
             if needs_verification {
-                pool.ask_status(now_ns, socket, Call::Verification);
+                pool.send_status_call(now_ns, socket, Call::Verification);
             }
         }
         // The greeting gets its own step.
@@ -332,15 +335,15 @@ impl Search {
         let Peer { endpoint, member, .. } = spare.peer.clone();
         pool.effects.push(PoolEffect::Report(Tried::new(endpoint, rejection.answer)));
         let lead = match rejection.primary {
-            Named::Hidden => return pool.ask_status(now_ns, source, Call::Inquiry),
-            Named::Nobody => None,
-            Named::Itself => Some(Lead { member: Some(member), endpoint: None, source }),
-            Named::Address(address) => Some(Lead { member: None, endpoint: Some(address), source }),
+            ReportedPrimary::Hidden => return pool.send_status_call(now_ns, source, Call::Inquiry),
+            ReportedPrimary::Nobody => None,
+            ReportedPrimary::Itself => Some(PrimaryHint { member: Some(member), endpoint: None, source }),
+            ReportedPrimary::Address(address) => Some(PrimaryHint { member: None, endpoint: Some(address), source }),
         };
         self.count_rejection(pool, now_ns, source, lead);
     }
 
-    fn count_rejection(&mut self, pool: &mut Pool, now_ns: u64, source: SocketId, lead: Option<Lead>) {
+    fn count_rejection(&mut self, pool: &mut Pool, now_ns: u64, source: SocketId, lead: Option<PrimaryHint>) {
         let pace = pool.pace;
         let Some(spare) = pool.spare(source) else { return };
         spare.progress.rejections += 1;
@@ -350,7 +353,7 @@ impl Search {
             self.lead.take_if(|lead| lead.source == source);
             return;
         };
-        let lead = self.complete(pool, lead);
+        let lead = self.complete_hint(pool, lead);
         let is_known = self.lead.as_ref().is_some_and(|old| old.member == lead.member && old.endpoint == lead.endpoint);
         let was_awaited = self.step.is_some_and(|step| step.socket == Some(source));
         if !is_known || was_awaited {
@@ -360,6 +363,6 @@ impl Search {
     }
 
     fn late_peer(&self) -> Option<&Peer> {
-        if self.left_state == LeftState::Late { self.left.as_ref() } else { None }
+        if self.left_state == OldConnectionState::Late { self.left.as_ref() } else { None }
     }
 }

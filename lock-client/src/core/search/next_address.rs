@@ -10,7 +10,7 @@ use crate::core::pool::{Pool, Progress, SocketId, Spare};
 
 /// The member that the latest rejection reported as the primary.
 #[derive(Debug)]
-pub(super) struct Lead {
+pub(super) struct PrimaryHint {
     pub(super) member: Option<u64>,
     pub(super) endpoint: Option<Endpoint>,
     /// The connection on which that rejection arrived.
@@ -19,7 +19,7 @@ pub(super) struct Lead {
 
 impl Search {
     /// Adds what the last view says about a lead.
-    pub(super) fn complete(&self, pool: &Pool, lead: Lead) -> Lead {
+    pub(super) fn complete_hint(&self, pool: &Pool, lead: PrimaryHint) -> PrimaryHint {
         let listed = pool.addresses.members.iter().find(|listed| match &lead.endpoint {
             Some(endpoint) => listed.address.as_ref() == Some(endpoint),
             None => Some(listed.id) == lead.member,
@@ -30,7 +30,7 @@ impl Search {
             Some(left) if left.member == listed.id && listed.address.is_some() => Some(left.endpoint.clone()),
             _ => listed.address.clone(),
         };
-        Lead { member: Some(listed.id), endpoint, ..lead }
+        PrimaryHint { member: Some(listed.id), endpoint, ..lead }
     }
 
     /// Whether the cluster has reported this address.
@@ -83,7 +83,7 @@ impl Search {
     }
 
     /// Whether a dial, or a connection that postpones dials, leads to the member that is said to be the primary.
-    pub(super) fn has_way_to_lead(&self, pool: &Pool, now_ns: u64) -> bool {
+    pub(super) fn has_route_to_hinted_primary(&self, pool: &Pool, now_ns: u64) -> bool {
         let Some(lead) = &self.lead else { return false };
         // The current connection needs no backstop, because it goes silent unless its member keeps responding.
         let is_lead = |late: &Peer| Some(late.member) == lead.member || Some(&late.endpoint) == lead.endpoint.as_ref();
@@ -138,7 +138,7 @@ mod tests {
 
     use super::*;
     use crate::core::addresses::{Addresses, Member};
-    use crate::core::search::LeftState;
+    use crate::core::search::OldConnectionState;
 
     /// A connection that was opened at time 0 has expired by now.
     const NOW_NS: u64 = 60_000_000_000;
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn l32_the_dials_are_those_of_the_shared_cases() {
+    fn l32_dials_match_the_shared_cases() {
         let cases: Vec<&str> = include_str!("../../../../spec/search.txt").split("\ncase ").skip(1).collect();
         assert!(!cases.is_empty());
         for case in cases {
@@ -182,7 +182,8 @@ mod tests {
                 }),
                 ["left", id, word, state] => {
                     search.left = Some(peer(id, word));
-                    search.left_state = if state == "late" { LeftState::Late } else { LeftState::Gone };
+                    search.left_state =
+                        if state == "late" { OldConnectionState::Late } else { OldConnectionState::Gone };
                 }
                 ["unleased"] => search.lease_end_ns = 0,
                 ["backstop"] => search.backstop_ns = 0,
@@ -201,11 +202,11 @@ mod tests {
                     pool.dial(NOW_NS, address(word).expect("an address"), Vec::new(), Duration::ZERO);
                 }
                 ["lead", id, word] => {
-                    let lead = Lead { member: id.parse().ok(), endpoint: address(word), source: socket };
-                    search.lead = Some(search.complete(&pool, lead));
+                    let lead = PrimaryHint { member: id.parse().ok(), endpoint: address(word), source: socket };
+                    search.lead = Some(search.complete_hint(&pool, lead));
                 }
                 ["dials", ref expected @ ..] => {
-                    while !search.has_way_to_lead(&pool, NOW_NS)
+                    while !search.has_route_to_hinted_primary(&pool, NOW_NS)
                         && let Some(endpoint) = search.next_address(&pool, NOW_NS)
                     {
                         search.dialled.push(endpoint);

@@ -15,7 +15,7 @@ use lock_protocol::{Mode, Party, Resource, SessionId, Share};
 use super::{WaitGraph, lineage};
 
 /// The number of units that an exclusive holder takes up in a lock, which is more than all shared holders combined.
-const EXCLUSIVE: u64 = 1 << 32;
+const EXCLUSIVE_UNITS: u64 = 1 << 32;
 
 /// Sessions that wait for each other in a cycle.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,7 +50,7 @@ enum Node {
 
 fn units(party: &Party) -> u64 {
     match party.share {
-        Share::Lock(Mode::Exclusive) => EXCLUSIVE,
+        Share::Lock(Mode::Exclusive) => EXCLUSIVE_UNITS,
         Share::Lock(Mode::Shared) => 1,
         Share::Permit { size, .. } => size.weight().into(),
     }
@@ -58,13 +58,13 @@ fn units(party: &Party) -> u64 {
 
 fn fits(party: &Party, used: u64) -> bool {
     match party.share {
-        Share::Lock(_) => used + units(party) <= EXCLUSIVE,
+        Share::Lock(_) => used + units(party) <= EXCLUSIVE_UNITS,
         Share::Permit { size, .. } => size.fits(used),
     }
 }
 
 /// The state of the reduction.
-struct Reduced<'a> {
+struct Reduction<'a> {
     graph: &'a WaitGraph,
     /// For each queue, the number of waiters that it has served.
     served: Vec<usize>,
@@ -76,7 +76,7 @@ struct Reduced<'a> {
     taken: BTreeMap<Node, Vec<(usize, u64)>>,
 }
 
-impl<'a> Reduced<'a> {
+impl<'a> Reduction<'a> {
     /// Reduces the graph. The sessions and requests that remain in `waiting` can never be served.
     fn of(graph: &'a WaitGraph) -> Self {
         let sessions = graph.by_session.iter().map(|(&session, places)| (Node::Session(session), places.len()));
@@ -84,11 +84,11 @@ impl<'a> Reduced<'a> {
         let count = graph.queues.len();
         let waiting = sessions.chain(requests).collect();
         let mut reduced =
-            Reduced { graph, served: vec![0; count], used: vec![0; count], waiting, taken: BTreeMap::new() };
+            Reduction { graph, served: vec![0; count], used: vec![0; count], waiting, taken: BTreeMap::new() };
         for (at, queue) in graph.queues.iter().enumerate() {
             // A forced grant and the grant of a dead session do not depend on the holder's waits.
             for holder in queue.holders.iter().filter(|holder| is_active(holder)) {
-                reduced.take(Node::Session(holder.session), at, holder);
+                reduced.count_units_used(Node::Session(holder.session), at, holder);
             }
         }
         reduced.serve_all();
@@ -107,7 +107,7 @@ impl<'a> Reduced<'a> {
                 self.served[at] += 1;
                 // A single waiter frees its units immediately. A lock set keeps them until all its queues have served
                 // it.
-                self.take(Node::Request(waiter.number), at, waiter);
+                self.count_units_used(Node::Request(waiter.number), at, waiter);
                 self.serve(Node::Request(waiter.number), &mut open);
                 // The wait also counted towards the sessions that enclose the waiter's session.
                 for session in lineage(&graph.parents, waiter.session) {
@@ -118,7 +118,7 @@ impl<'a> Reduced<'a> {
     }
 
     /// Counts the party's units as used in queue `at`, for as long as the node is waiting for anything.
-    fn take(&mut self, node: Node, at: usize, party: &Party) {
+    fn count_units_used(&mut self, node: Node, at: usize, party: &Party) {
         if self.waiting.contains_key(&node) {
             self.used[at] += units(party);
             self.taken.entry(node).or_default().push((at, units(party)));
@@ -180,7 +180,7 @@ impl WaitGraph {
     /// while another is waiting. For example, two processes that each lead one service and stand by for
     /// the other form a healthy cycle.
     pub fn deadlocks(&self) -> Vec<Deadlock> {
-        let reduced = Reduced::of(self);
+        let reduced = Reduction::of(self);
         let visit = |node| Visit { node, edges: reduced.edges(node).into_iter(), followed: None };
         // The depth of each node on the path, or `None` if the search is done with it.
         let mut seen: BTreeMap<Node, Option<usize>> = BTreeMap::new();

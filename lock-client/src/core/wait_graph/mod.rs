@@ -108,7 +108,7 @@ impl WaitGraph {
     /// other locks. If a session is reached again, only its first wait is repeated, which keeps the
     /// result linear in the size of the graph.
     pub fn chain(&self, resource: &Resource) -> Vec<ChainStep<'_>> {
-        self.follow(self.index_of(resource).map(|at| (0, at, None)).into_iter().collect())
+        self.walk_chains(self.index_of(resource).map(|at| (0, at, None)).into_iter().collect())
     }
 
     /// Like [`WaitGraph::chain`], but starts at whatever these sessions and their inner sessions are
@@ -116,13 +116,13 @@ impl WaitGraph {
     /// a job that is stuck although it has its own lock.
     pub fn chain_from(&self, sessions: impl IntoIterator<Item = SessionId>) -> Vec<ChainStep<'_>> {
         let places: BTreeSet<_> = sessions.into_iter().flat_map(|session| self.places_of(session)).collect();
-        let steps = self.follow(places.into_iter().rev().map(|&(at, position)| (0, at, Some(position))).collect());
+        let steps = self.walk_chains(places.into_iter().rev().map(|&(at, position)| (0, at, Some(position))).collect());
         steps.into_iter().map(|step| ChainStep { depth: step.depth + 1, ..step }).collect()
     }
 
     /// Walks depth-first, starting from a stack of entries: a depth, a queue, and the position of the waiter that leads
     /// there.
-    fn follow(&self, mut open: Vec<(usize, usize, Option<usize>)>) -> Vec<ChainStep<'_>> {
+    fn walk_chains(&self, mut open: Vec<(usize, usize, Option<usize>)>) -> Vec<ChainStep<'_>> {
         let mut steps = Vec::new();
         let mut path = Vec::new();
         let mut depths = BTreeMap::new();

@@ -58,19 +58,19 @@ fn chain(queues: Vec<WaitQueue>, name: &str) -> Vec<String> {
     WaitGraph::new(queues).chain(&lock(name)).into_iter().map(step).collect()
 }
 
-fn crossed() -> Vec<WaitQueue> {
+fn two_session_deadlock() -> Vec<WaitQueue> {
     vec![queue("a", &[(1, X, 1)], &[(3, X, 10), (2, X, 11)]), queue("b", &[(2, X, 2)], &[(1, X, 12)])]
 }
 
 #[test]
 fn two_sessions_that_wait_for_each_other_form_one_cycle_without_the_bystander() {
-    assert_eq!(cycles(crossed()), ["1 b 2, 2 a 1"]);
-    assert_eq!(chain(crossed(), "a"), ["0 a", "1 b by 1", "2 a by 2 repeated cycle"]);
-    assert_eq!(chain(crossed(), "free"), [""; 0]);
+    assert_eq!(cycles(two_session_deadlock()), ["1 b 2, 2 a 1"]);
+    assert_eq!(chain(two_session_deadlock(), "a"), ["0 a", "1 b by 1", "2 a by 2 repeated cycle"]);
+    assert_eq!(chain(two_session_deadlock(), "free"), [""; 0]);
 }
 
 #[test]
-fn a_chain_that_ends_at_a_working_holder_is_no_deadlock() {
+fn a_chain_that_ends_at_an_active_holder_is_not_a_deadlock() {
     let queues = || {
         vec![
             queue("a", &[(1, S, 1), (2, S, 1)], &[(9, X, 10)]),
@@ -112,12 +112,12 @@ fn a_session_waits_for_itself_only_if_it_holds_the_permits_that_it_needs() {
 }
 
 #[test]
-fn a_forced_grant_and_a_changed_place_break_a_cycle() {
-    let mut forced = crossed();
+fn a_forced_release_or_a_changed_queue_position_breaks_a_cycle() {
+    let mut forced = two_session_deadlock();
     forced[0].holders[0].blocked_ms = Some(500);
     assert_eq!(cycles(forced), [""; 0]);
-    let earlier = WaitGraph::new(crossed());
-    let mut later = crossed();
+    let earlier = WaitGraph::new(two_session_deadlock());
+    let mut later = two_session_deadlock();
     assert_eq!(earlier.unchanged_since(&earlier), earlier);
     later[1].waiters[0].number += 1;
     assert_eq!(WaitGraph::new(later).unchanged_since(&earlier).deadlocks(), []);
@@ -148,7 +148,7 @@ fn a_wait_of_an_inner_session_counts_for_all_its_outer_sessions() {
 }
 
 #[test]
-fn an_inner_session_that_waits_for_a_sibling_or_a_working_holder_is_no_deadlock() {
+fn an_inner_session_that_waits_for_a_sibling_or_an_active_holder_is_not_a_deadlock() {
     assert_eq!(nested_cycles(vec![queue("a", &[(2, X, 1)], &[(3, X, 10)])], &[(2, 1), (3, 1)]), [""; 0]);
     // Session 1 makes room in the pool after its inner session has had the lock.
     let one = units(1, 2);

@@ -15,10 +15,10 @@ use crate::shell::sync::atomic::AtomicU64;
 /// The timeout for a query to the primary or a member. For the primary, it grows if the cluster is slow.
 pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause before a call to the primary is retried.
-const CALL_PAUSE: Duration = Duration::from_millis(50);
+const CALL_RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Maximum number of concurrent queries to the primary. Any others wait. A server accepts 256 calls per connection, and
 /// the clerk needs some of them to keep the session alive.
-const QUESTIONS_MAX: usize = 64;
+const QUERIES_MAX: usize = 64;
 
 /// Which limit a call counts against.
 #[derive(Clone, Copy, Debug)]
@@ -39,7 +39,7 @@ pub(crate) struct Calls {
     /// Whether the clerk has left a server and has no new primary yet. Unlike `server`, this can be read without a
     /// lock.
     is_disconnected: AtomicBool,
-    /// Permits for queries, at most [`QUESTIONS_MAX`].
+    /// Permits for queries, at most [`QUERIES_MAX`].
     pub(crate) questions: Semaphore,
     /// The number for the next value that the application publishes.
     pub(crate) next_value: AtomicU64,
@@ -51,7 +51,7 @@ impl Calls {
             cluster_id: Mutex::new(0),
             server: watch::Sender::new(None),
             is_disconnected: AtomicBool::new(false),
-            questions: Semaphore::new(QUESTIONS_MAX),
+            questions: Semaphore::new(QUERIES_MAX),
             next_value: AtomicU64::new(1),
         }
     }
@@ -93,7 +93,7 @@ impl Calls {
                 Err(error) => error.to_string(),
             };
             *last.lock() = Some(failure);
-            sleep(CALL_PAUSE).await;
+            sleep(CALL_RETRY_PAUSE).await;
         }
     }
 

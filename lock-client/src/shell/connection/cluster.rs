@@ -16,16 +16,16 @@ use crate::shell::connection::line::Line;
 use crate::shell::platform;
 use crate::shell::sync::unpoisoned;
 
-/// How many times to try locking a mutex in [`Known`]. Another thread holds it only long enough to copy its value.
+/// How many times to try locking a mutex in [`KnownState`]. Another thread holds it only long enough to copy its value.
 const LOCK_ATTEMPTS: usize = 1000;
 
 /// Identifies a client's cluster; see [`crate::Builder::cluster`]. It is unknown until the first session opens. Clones
 /// share it, and a forked child inherits what its parent knew.
 #[derive(Clone, Debug, Default)]
-pub struct ClusterIdentity(Arc<Known>);
+pub struct ClusterIdentity(Arc<KnownState>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct KnownState {
     /// The cluster's [`Fingerprint`], or 0.
     id: AtomicU64,
     /// The boot time at which the last lease in this cluster expires, in ns.
@@ -57,12 +57,12 @@ impl ClusterIdentity {
         }
     }
 
-    pub(crate) fn greatest_number(&self) -> u64 {
+    pub(crate) fn highest_token_or_id(&self) -> u64 {
         self.0.greatest.load(Ordering::SeqCst)
     }
 
     /// Records that the client has received this token or session id.
-    pub(crate) fn on_number(&self, number: u64) {
+    pub(crate) fn on_token_or_id(&self, number: u64) {
         self.0.greatest.fetch_max(number, Ordering::SeqCst);
     }
 
@@ -191,7 +191,7 @@ impl Cluster {
 
     /// Checks the result of a dial to a member other than the primary, whose failure would otherwise go unnoticed until
     /// the next failover.
-    pub(super) fn warn_of_tls(&self, endpoint: &Endpoint, error: Option<&DialError>) {
+    pub(super) fn warn_on_tls_error(&self, endpoint: &Endpoint, error: Option<&DialError>) {
         let mut warned_of = unpoisoned(self.warned_of.lock());
         match error {
             None => warned_of.retain(|failed| failed != endpoint),
@@ -231,7 +231,7 @@ impl Cluster {
     /// Rejects a new session whose id is not above `seen`, the highest number seen before it was requested.
     pub(crate) fn check_session(&self, session: SessionId, seen: u64) -> Result<(), Vec<Tried>> {
         if session.0 > seen {
-            self.identity.on_number(session.0);
+            self.identity.on_token_or_id(session.0);
             return Ok(());
         }
         let answer = format!(

@@ -22,15 +22,15 @@ pub(crate) const SLOW_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A task that is aborted when this value is dropped.
 #[derive(Debug)]
-pub(crate) struct Task(pub(super) JoinHandle<()>);
+pub(crate) struct AbortOnDrop(pub(super) JoinHandle<()>);
 
-impl Task {
+impl AbortOnDrop {
     pub(crate) fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Self {
-        Task(tokio::spawn(work))
+        AbortOnDrop(tokio::spawn(work))
     }
 }
 
-impl Drop for Task {
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -45,7 +45,7 @@ pub(crate) struct Connected {
     pub(crate) cluster: u128,
     pub(super) line: Line,
     /// Reads from the line, unless the owner does so itself.
-    pub(super) reader: Option<Task>,
+    pub(super) reader: Option<AbortOnDrop>,
 }
 
 impl Connected {
@@ -73,12 +73,12 @@ impl Connected {
         let server = Server { endpoint: peer.endpoint.clone(), service: line.clone().into(), fetches };
         let read = line.clone();
         // Without submissions, the only possible event is the connection closing.
-        let reader = Task::spawn(poll_fn(move |context| read.poll_event(context).map(drop)));
+        let reader = AbortOnDrop::spawn(poll_fn(move |context| read.poll_event(context).map(drop)));
         Connected { server, peer, cluster, line, reader: Some(reader) }
     }
 
     /// Waits until the reader has seen the connection close.
-    pub(super) fn poll_end(&mut self, context: &mut task::Context<'_>) -> Poll<()> {
+    pub(super) fn poll_closed(&mut self, context: &mut task::Context<'_>) -> Poll<()> {
         self.reader.as_mut().map_or(Poll::Pending, |reader| reader.0.poll_unpin(context).map(drop))
     }
 }

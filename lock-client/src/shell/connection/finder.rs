@@ -17,12 +17,12 @@ use crate::error::{ConnectError, list};
 use crate::shell::connection::cluster::{Cluster, EarlyOpen};
 use crate::shell::connection::dial::{Connected, SLOW_DIAL_TIMEOUT};
 use crate::shell::connection::line::Service;
-use crate::shell::connection::pool::{Happened, Sockets};
+use crate::shell::connection::pool::{SocketEvent, Sockets};
 
 /// If a pause would last beyond the search's deadline, the next round begins this long before the deadline.
-const LAST_ROUND: Duration = Duration::from_millis(250);
+const LAST_ROUND_MARGIN: Duration = Duration::from_millis(250);
 /// The first dial may extend a shorter search up to this time, so that a short limit need not cover a handshake.
-const FIRST_DIAL: Duration = Duration::from_secs(1);
+const FIRST_DIAL_ALLOWANCE: Duration = Duration::from_secs(1);
 
 /// A single search. `T` is the answer to its greeting. Dropping it closes its connections.
 pub(crate) struct Finder<T> {
@@ -84,7 +84,7 @@ impl<T: 'static> Finder<T> {
             let now_ns = self.now_ns();
             let end_ns = self.end_ns();
             if now_ns >= end_ns || self.failures.are_all_outdated(self.pool.addresses.all().len()) {
-                return Err(self.failure());
+                return Err(self.timeout_error());
             }
 
             let greetings = self.search.act(&mut self.pool, now_ns);
@@ -93,15 +93,15 @@ impl<T: 'static> Finder<T> {
                 self.sockets.greet(socket, &mut greeting);
             }
 
-            let last_round_ns = end_ns.saturating_sub(nanoseconds(LAST_ROUND));
+            let last_round_ns = end_ns.saturating_sub(nanoseconds(LAST_ROUND_MARGIN));
             if now_ns < last_round_ns {
-                self.search.hurry(&mut self.pool, last_round_ns);
+                self.search.cap_pauses(&mut self.pool, last_round_ns);
             }
             let next_ns = self.search.next_ns.unwrap_or(u64::MAX).min(self.end_ns());
             let wait = Duration::from_nanos(next_ns.saturating_sub(now_ns));
             match timeout(wait, poll_fn(|context| self.sockets.poll(context, false))).await {
-                Ok((socket, Happened::Event(event))) => self.on_event(socket, event),
-                Ok((socket, Happened::Answer(answer))) => {
+                Ok((socket, SocketEvent::Event(event))) => self.on_event(socket, event),
+                Ok((socket, SocketEvent::Answer(answer))) => {
                     self.pool.on_answer(socket);
                     return Ok((socket, answer));
                 }
@@ -142,14 +142,14 @@ impl<T: 'static> Finder<T> {
     fn end_ns(&self) -> u64 {
         let dial_time = match self.first_welcome {
             Some(age) => age,
-            None if !self.pool.dials.is_empty() => FIRST_DIAL,
+            None if !self.pool.dials.is_empty() => FIRST_DIAL_ALLOWANCE,
             None => Duration::ZERO,
         };
-        nanoseconds(self.limit.max(self.limit.saturating_add(dial_time).min(FIRST_DIAL)))
+        nanoseconds(self.limit.max(self.limit.saturating_add(dial_time).min(FIRST_DIAL_ALLOWANCE)))
     }
 
     /// The error for a search that has timed out. It also lists the servers that the client is still waiting for.
-    fn failure(&self) -> ConnectError {
+    fn timeout_error(&self) -> ConnectError {
         let no_welcome = DialError::Timeout(self.search.dial_timeout(&self.pool)).to_string();
         let dials = self.pool.dials.iter().map(|dial| (&dial.endpoint, no_welcome.as_str()));
         let calls = self.pool.spares.iter().map(|spare| (&spare.peer.endpoint, self.unanswered));

@@ -49,9 +49,9 @@ impl Service {
         context: CallContext,
         call: AuxiliaryCall,
     ) -> Result<Result<AuxiliaryAnswer, Refusal>, RpcError> {
-        match self.line.ask(context, Extended::Auxiliary(call)).await? {
+        match self.line.round_trip(context, Extended::Auxiliary(call)).await? {
             Extended::Auxiliary(answer) => Ok(answer),
-            Extended::Base(_) => Err(wrong_answer()),
+            Extended::Base(_) => Err(unexpected_answer()),
         }
     }
 
@@ -61,7 +61,7 @@ impl Service {
         let answer = async {
             match answer.await.map_err(|_| RpcError::Shutdown)?? {
                 Extended::Base(LockServiceResponse::OpenWith(answer)) => Ok(answer),
-                _ => Err(wrong_answer()),
+                _ => Err(unexpected_answer()),
             }
         };
         Some((nonce, answer))
@@ -89,12 +89,12 @@ impl<R, F: Future<Output = Result<Result<R, Refusal>, RpcError>>> Answer<R> for 
 
 /// Clones share the socket. No application waker runs while the mutex is held.
 #[derive(Clone)]
-pub(crate) struct Line(Arc<Mutex<Option<Open>>>);
+pub(crate) struct Line(Arc<Mutex<Option<OpenLine>>>);
 
 type AnyRequest = Extended<LockServiceRequest, AuxiliaryCall>;
 type AnyResponse = Extended<LockServiceResponse, Result<AuxiliaryAnswer, Refusal>>;
 
-struct Open {
+struct OpenLine {
     transport: wire::Transport<Response<AnyResponse>, ClientMessage<AnyRequest>>,
     reader: Waker,
     /// Submissions belong to no trace, because they carry requests from many users.
@@ -118,7 +118,7 @@ impl Line {
         let reader = Waker::noop().clone();
         let mut untraced = CallContext::current();
         untraced.trace_context = Default::default();
-        let open = Open {
+        let open = OpenLine {
             transport,
             reader,
             untraced,
@@ -238,12 +238,12 @@ impl Line {
         drop(open);
     }
 
-    fn with_open<T>(&self, use_it: impl FnOnce(&mut Open) -> T) -> Option<T> {
+    fn with_open<T>(&self, use_it: impl FnOnce(&mut OpenLine) -> T) -> Option<T> {
         unpoisoned(self.0.lock()).as_mut().map(use_it)
     }
 }
 
-impl Open {
+impl OpenLine {
     fn start(&mut self, context: CallContext, message: AnyRequest, caller: Caller) -> io::Result<u64> {
         let id = self.next_id;
         self.next_id += 1;
@@ -267,14 +267,14 @@ impl Stub for Line {
     type Resp = LockServiceResponse;
 
     async fn call(&self, context: CallContext, request: Self::Req) -> Result<Self::Resp, RpcError> {
-        match self.ask(context, Extended::Base(request)).await? {
+        match self.round_trip(context, Extended::Base(request)).await? {
             Extended::Base(response) => Ok(response),
-            Extended::Auxiliary(_) => Err(wrong_answer()),
+            Extended::Auxiliary(_) => Err(unexpected_answer()),
         }
     }
 }
 
-fn wrong_answer() -> RpcError {
+fn unexpected_answer() -> RpcError {
     ServerError::new(
         io::ErrorKind::InvalidData,
         "the member sent an unexpected response; this is a bug, so please report it".to_owned(),
@@ -283,7 +283,7 @@ fn wrong_answer() -> RpcError {
 }
 
 impl Line {
-    async fn ask(&self, context: CallContext, request: AnyRequest) -> Result<AnyResponse, RpcError> {
+    async fn round_trip(&self, context: CallContext, request: AnyRequest) -> Result<AnyResponse, RpcError> {
         let (future, answer) = oneshot::channel();
         let started = self
             .with_open(|open| open.start(context, request, Caller::Future(future)).map(|id| (id, open.reader.clone())));
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn c2_the_reader_completes_the_partial_write_of_a_user_before_it_reports_the_releases() {
+    async fn c2_the_reader_finishes_a_users_partial_write_before_reporting_the_releases() {
         // Unlike TCP, a full local socket stays full until the other side reads.
         let directory = tempfile::tempdir_in("/tmp").expect("a directory with a short name");
         let path = directory.path().join("socket");

@@ -27,7 +27,7 @@ use crate::shell::connection::calls::Calls;
 use crate::shell::connection::cluster::Cluster;
 use crate::shell::connection::dial::{Connected, broke, context};
 use crate::shell::connection::line::{Line, Service};
-use crate::shell::connection::pool::{Happened, Sockets};
+use crate::shell::connection::pool::{SocketEvent, Sockets};
 
 /// The connection to one server.
 pub(crate) struct Connection {
@@ -75,7 +75,7 @@ impl Connection {
             Some(event) = self.calls.next() => event,
             event = line => return event,
             (socket, happened) = poll_fn(|context| self.spares.poll(context, warns)) => {
-                return self.on_spare(socket, happened);
+                return self.to_pool_event(socket, happened);
             }
         };
         if let ClerkEvent::Members(Some(view)) = &event {
@@ -85,16 +85,16 @@ impl Connection {
     }
 
     /// Converts something that happened to a dial or a spare connection into an event.
-    fn on_spare(&mut self, socket: SocketId, happened: Happened<ClerkEvent>) -> ClerkEvent {
+    fn to_pool_event(&mut self, socket: SocketId, happened: SocketEvent<ClerkEvent>) -> ClerkEvent {
         let cluster = self.spares.get(socket).map_or(self.cluster_id, |connected| connected.cluster);
         match happened {
             // A dial accepts another cluster only if that one has replaced the client's (C4).
-            Happened::Event(welcome @ PoolEvent::Welcomed { .. }) if cluster != self.cluster_id => {
+            SocketEvent::Event(welcome @ PoolEvent::Welcomed { .. }) if cluster != self.cluster_id => {
                 self.cluster_id = cluster;
                 ClerkEvent::Replaced(socket, welcome)
             }
-            Happened::Event(event) => ClerkEvent::Pool(socket, event),
-            Happened::Answer(event) => event,
+            SocketEvent::Event(event) => ClerkEvent::Pool(socket, event),
+            SocketEvent::Answer(event) => event,
         }
     }
 
@@ -121,7 +121,7 @@ impl Connection {
                 self.departure = tried.to_string();
                 self.application_calls.set_server(None);
             }
-            ClerkEffect::Leave(socket) => self.leave(socket),
+            ClerkEffect::Leave(socket) => self.demote_to_spare(socket),
             ClerkEffect::Pool(effect) => {
                 if let PoolEffect::Report(tried) = &effect {
                     self.departure = tried.to_string();
@@ -136,7 +136,7 @@ impl Connection {
             ClerkEffect::Attach(proofs) => {
                 self.call(async move |service| service.attach(context(), proofs).await.map(ClerkEvent::Attached));
             }
-            ClerkEffect::Serve => self.begin_to_serve(),
+            ClerkEffect::Serve => self.start_serving(),
             ClerkEffect::FetchMail(in_use) => self.fetch_mail(in_use),
             ClerkEffect::Submit { batch, submission } => {
                 if let Some(line) = self.line() {
@@ -170,7 +170,7 @@ impl Connection {
     }
 
     /// Cancels the calls in flight, and keeps the connection as a spare.
-    fn leave(&mut self, socket: SocketId) {
+    fn demote_to_spare(&mut self, socket: SocketId) {
         self.calls = FuturesUnordered::new();
         self.is_fetching = false;
         if let Some(connected) = self.server.take() {
@@ -179,7 +179,7 @@ impl Connection {
     }
 
     /// Lets the application use the connection and asks for notices, now that the server is known to be the primary.
-    fn begin_to_serve(&mut self) {
+    fn start_serving(&mut self) {
         self.application_calls.set_server(self.server.as_ref().map(|connected| connected.server.clone()));
         if !self.is_fetching {
             self.is_fetching = true;

@@ -19,21 +19,21 @@ use crate::shell::connection::line::Service;
 pub(crate) struct Sockets<T> {
     cluster: Arc<Cluster>,
     dials: BTreeMap<SocketId, (Endpoint, BoxFuture<'static, Result<Connected, DialError>>)>,
-    open: BTreeMap<SocketId, Open<T>>,
+    open: BTreeMap<SocketId, OpenSocket<T>>,
     /// Connections that were closed to free their descriptors, until that has been reported.
     given_up: Vec<SocketId>,
     /// Set only during the search for a session.
     pub(super) early_open: Option<EarlyOpen>,
 }
 
-struct Open<T> {
+struct OpenSocket<T> {
     connected: Connected,
     /// An error gives the reason the connection closed.
-    call: Option<BoxFuture<'static, Result<Happened<T>, String>>>,
+    call: Option<BoxFuture<'static, Result<SocketEvent<T>, String>>>,
 }
 
 /// What has happened to one socket.
-pub(crate) enum Happened<T> {
+pub(crate) enum SocketEvent<T> {
     Event(PoolEvent),
     Answer(T),
 }
@@ -51,7 +51,7 @@ impl<T: 'static> Sockets<T> {
                 let early_open = self.early_open.clone();
                 let dial = async move {
                     if !wanted.is_empty() && !descriptors::take() {
-                        return Err(DialError::Refused(descriptors::SHORT.to_owned()));
+                        return Err(DialError::Refused(descriptors::FD_SHORTAGE.to_owned()));
                     }
                     cluster.dial(&to, wanted, early_open, timeout, limit).await
                 };
@@ -64,7 +64,7 @@ impl<T: 'static> Sockets<T> {
             PoolEffect::AskStatus(socket) => self.call(socket, async |service| {
                 let status = service.status(context()).await.map_err(broke)?;
                 let primary = if status.serving { status.view.map(|view| view.primary) } else { None };
-                Ok(Happened::Event(PoolEvent::Status { primary }))
+                Ok(SocketEvent::Event(PoolEvent::Status { primary }))
             }),
             PoolEffect::OfferDescriptor(socket) => {
                 if self.open.contains_key(&socket) && descriptors::give_back() {
@@ -83,12 +83,12 @@ impl<T: 'static> Sockets<T> {
     where
         Fut: Future<Output = Result<T, String>> + Send + 'static,
     {
-        self.call(socket, |service| greeting(service).map(|answer| answer.map(Happened::Answer)));
+        self.call(socket, |service| greeting(service).map(|answer| answer.map(SocketEvent::Answer)));
     }
 
     fn call<Fut>(&mut self, socket: SocketId, call: impl FnOnce(Service) -> Fut)
     where
-        Fut: Future<Output = Result<Happened<T>, String>> + Send + 'static,
+        Fut: Future<Output = Result<SocketEvent<T>, String>> + Send + 'static,
     {
         if let Some(open) = self.open.get_mut(&socket) {
             open.call = Some(call(open.connected.server.service.clone()).boxed());
@@ -96,7 +96,7 @@ impl<T: 'static> Sockets<T> {
     }
 
     pub(crate) fn add(&mut self, socket: SocketId, connected: Connected) {
-        self.open.insert(socket, Open { connected, call: None });
+        self.open.insert(socket, OpenSocket { connected, call: None });
     }
 
     pub(crate) fn get(&self, socket: SocketId) -> Option<&Connected> {
@@ -109,9 +109,9 @@ impl<T: 'static> Sockets<T> {
 
     /// Drives the calls and dials. Answers come first, so that an old connection wins a tie with its replacement. If
     /// `warns` is set, TLS failures are logged.
-    pub(crate) fn poll(&mut self, context: &mut Context<'_>, warns: bool) -> Poll<(SocketId, Happened<T>)> {
+    pub(crate) fn poll(&mut self, context: &mut Context<'_>, warns: bool) -> Poll<(SocketId, SocketEvent<T>)> {
         if let Some(socket) = self.given_up.pop() {
-            return Poll::Ready((socket, Happened::Event(PoolEvent::Ended(descriptors::SHORT.to_owned()))));
+            return Poll::Ready((socket, SocketEvent::Event(PoolEvent::Ended(descriptors::FD_SHORTAGE.to_owned()))));
         }
         for (&socket, open) in &mut self.open {
             let Poll::Ready(result) = open.poll(context) else { continue };
@@ -120,8 +120,8 @@ impl<T: 'static> Sockets<T> {
                 .cluster
                 .check(open.connected.cluster)
                 .and(result)
-                .unwrap_or_else(|reason| Happened::Event(PoolEvent::Ended(reason)));
-            if matches!(happened, Happened::Event(PoolEvent::Ended(_))) {
+                .unwrap_or_else(|reason| SocketEvent::Event(PoolEvent::Ended(reason)));
+            if matches!(happened, SocketEvent::Event(PoolEvent::Ended(_))) {
                 self.open.remove(&socket);
             }
             return Poll::Ready((socket, happened));
@@ -130,9 +130,9 @@ impl<T: 'static> Sockets<T> {
         for (&socket, (endpoint, dial)) in &mut self.dials {
             let Poll::Ready(dialled) = dial.poll_unpin(context) else { continue };
             if warns {
-                self.cluster.warn_of_tls(endpoint, dialled.as_ref().err());
+                self.cluster.warn_on_tls_error(endpoint, dialled.as_ref().err());
             }
-            return Poll::Ready((socket, Happened::Event(self.on_dialled(socket, dialled))));
+            return Poll::Ready((socket, SocketEvent::Event(self.on_dialled(socket, dialled))));
         }
         Poll::Pending
     }
@@ -154,11 +154,11 @@ impl<T: 'static> Sockets<T> {
     }
 }
 
-impl<T> Open<T> {
+impl<T> OpenSocket<T> {
     /// Waits for the answer, or for an idle connection to close. A call fails when its connection closes.
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<Happened<T>, String>> {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Result<SocketEvent<T>, String>> {
         let Some(call) = &mut self.call else {
-            return self.connected.poll_end(context).map(|()| Err("the connection was lost".to_owned()));
+            return self.connected.poll_closed(context).map(|()| Err("the connection was lost".to_owned()));
         };
         let result = std::task::ready!(call.poll_unpin(context));
         self.call = None;

@@ -14,7 +14,7 @@ use wire::route::Tried;
 use crate::core::addresses::Addresses;
 use crate::core::clock::Clocks;
 use crate::core::opening::{OpenStep, Opening};
-use crate::core::search::{Named, Rejection};
+use crate::core::search::{Rejection, ReportedPrimary};
 use crate::core::session::Session;
 use crate::error::ConnectError;
 use crate::shell::connection::calls::Calls;
@@ -27,7 +27,7 @@ use crate::shell::sync::unpoisoned;
 /// What to report for a server that does not respond.
 const UNANSWERED: &str = "the member did not respond to the request for a session";
 /// The pause before an open request is retried on a shared connection.
-const OPEN_PAUSE: Duration = Duration::from_millis(50);
+const OPEN_RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The search for a primary.
 pub(crate) struct Search {
@@ -45,7 +45,7 @@ pub(crate) struct Search {
 pub(crate) type OpenedSession = (Session, u128);
 
 /// An open request's nonce, and its answer.
-type Answered = (u128, Result<Opened, Refusal>);
+type OpenAnswer = (u128, Result<Opened, Refusal>);
 
 impl Search {
     /// Returns the session, the connection on which it was opened, and the addresses. All other connections are closed.
@@ -66,13 +66,13 @@ impl Search {
                         let (connected, addresses) = finder.finish(socket);
                         return Ok(((session, nonce), connected, addresses));
                     }
-                    Err(answer) => Rejection { answer, primary: Named::Nobody },
+                    Err(answer) => Rejection { answer, primary: ReportedPrimary::Nobody },
                 },
                 OpenStep::Refused(answer) => {
                     return Err(ConnectError::Refused(Tried::new(connected.peer.endpoint.clone(), answer)));
                 }
                 OpenStep::Again(refusal) => refusal.into(),
-                OpenStep::Anew { answer } => Rejection { answer, primary: Named::Itself },
+                OpenStep::Anew { answer } => Rejection { answer, primary: ReportedPrimary::Itself },
             };
             finder.on_rejection(socket, rejection);
         }
@@ -98,7 +98,7 @@ impl Search {
                 };
                 last = Some(Tried::new(endpoint, answer));
                 drop(permit);
-                sleep(OPEN_PAUSE).await;
+                sleep(OPEN_RETRY_PAUSE).await;
             }
         };
         let opened = timeout(left, attempts).await;
@@ -116,7 +116,7 @@ impl Search {
     }
 
     /// Sends an open request, unless the dial has already sent one.
-    fn open(&self, service: Service) -> impl Future<Output = Result<Answered, String>> + use<> {
+    fn open(&self, service: Service) -> impl Future<Output = Result<OpenAnswer, String>> + use<> {
         let (nonce, answer) = match service.take_early_open() {
             Some((nonce, answer)) => (nonce, answer.boxed()),
             None => {
@@ -127,7 +127,7 @@ impl Search {
         async move { Ok((nonce, answer.await.map_err(broke)?)) }
     }
 
-    fn on_answer(&self, (nonce, answer): Answered) -> OpenStep {
+    fn on_answer(&self, (nonce, answer): OpenAnswer) -> OpenStep {
         let mut opening = unpoisoned(self.opening.lock());
         // An open request stays in flight while the client asks other servers, and the nonce can change in the
         // meantime.

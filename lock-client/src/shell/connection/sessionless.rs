@@ -12,12 +12,12 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout, timeout_at};
 
 use crate::core::addresses::Peer;
-use crate::core::search::{Named, Rejection};
+use crate::core::search::{Rejection, ReportedPrimary};
 use crate::core::session::nanoseconds;
 use crate::error::{ConnectError, QueryError};
 use crate::shell::connection::calls::{CallKind, Calls};
 use crate::shell::connection::cluster::Cluster;
-use crate::shell::connection::dial::{Connected, Task, broke, context};
+use crate::shell::connection::dial::{AbortOnDrop, Connected, broke, context};
 use crate::shell::connection::finder::Finder;
 use crate::shell::connection::line::{Answer, Service};
 use crate::shell::platform::boot_ns;
@@ -28,16 +28,16 @@ const PROBE_PAUSE: Duration = Duration::from_secs(1);
 /// The timeout for a probe. Twice the previous probe's duration is added, to allow for slow disks and links.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long probes must go unanswered before the cluster counts as silent.
-const SILENCE: Duration = Duration::from_secs(9);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(9);
 /// The probe for a client that may list all names.
-const ANY_QUERY: Query = Query::Kept { after: None, limit: 1 };
+const DEFAULT_PROBE_QUERY: Query = Query::Kept { after: None, limit: 1 };
 const UNANSWERED: &str = "the member did not respond to a query";
 
 /// The connection. Dropping it stops its task.
 #[derive(Debug)]
 pub(crate) struct Sessionless {
     prober: Arc<Prober>,
-    _task: Task,
+    _task: AbortOnDrop,
 }
 
 #[derive(Debug)]
@@ -46,15 +46,15 @@ struct Prober {
     calls: Calls,
     /// `None` once the access rules have denied it. Further denials would only fill the member's log.
     query: Mutex<Option<Query>>,
-    last: watch::Sender<Answered>,
+    last: watch::Sender<AnsweredProbe>,
 }
 
 /// An active primary's view, or any other server's rejection.
-type Probed = Result<Option<ViewSummary>, Refusal>;
+type ProbeResult = Result<Option<ViewSummary>, Refusal>;
 
 /// A probe that the primary has answered.
 #[derive(Clone, Copy, Debug)]
-struct Answered {
+struct AnsweredProbe {
     at: Instant,
     took: Duration,
 }
@@ -62,11 +62,11 @@ struct Answered {
 impl Sessionless {
     /// Searches for the primary for at most `limit`.
     pub(crate) async fn connect(cluster: Arc<Cluster>, limit: Duration) -> Result<Self, ConnectError> {
-        let query = Mutex::new(Some(ANY_QUERY));
-        let last = watch::Sender::new(Answered { at: Instant::now(), took: Duration::ZERO });
+        let query = Mutex::new(Some(DEFAULT_PROBE_QUERY));
+        let last = watch::Sender::new(AnsweredProbe { at: Instant::now(), took: Duration::ZERO });
         let prober = Arc::new(Prober { cluster, calls: Calls::new(), query, last });
         let primary = prober.search(None, limit).await?;
-        Ok(Sessionless { _task: Task::spawn(Arc::clone(&prober).follow(primary)), prober })
+        Ok(Sessionless { _task: AbortOnDrop::spawn(Arc::clone(&prober).follow(primary)), prober })
     }
 
     pub(crate) fn calls(&self) -> &Calls {
@@ -91,14 +91,14 @@ impl Sessionless {
         self.prober
             .query
             .lock()
-            .get_or_insert_with(|| LockName::new(prefix).map_or(ANY_QUERY, |name| Query::Forced { name }));
+            .get_or_insert_with(|| LockName::new(prefix).map_or(DEFAULT_PROBE_QUERY, |name| Query::Forced { name }));
     }
 
-    /// Waits until no probe has been answered for [`SILENCE`].
+    /// Waits until no probe has been answered for [`SILENCE_TIMEOUT`].
     pub(crate) async fn until_silent(&self) {
         let mut last = self.prober.last.subscribe();
         loop {
-            let deadline = last.borrow_and_update().at + SILENCE;
+            let deadline = last.borrow_and_update().at + SILENCE_TIMEOUT;
             if timeout_at(deadline.into(), last.changed()).await.is_err() {
                 return;
             }
@@ -108,7 +108,7 @@ impl Sessionless {
     /// Waits for the end of a silence.
     pub(crate) async fn until_served(&self) {
         // The channel cannot close, because `self` holds its sender.
-        drop(self.prober.last.subscribe().wait_for(|last| last.at.elapsed() < SILENCE).await);
+        drop(self.prober.last.subscribe().wait_for(|last| last.at.elapsed() < SILENCE_TIMEOUT).await);
     }
 }
 
@@ -126,7 +126,7 @@ impl Prober {
             self.calls.set_server(Some(server));
             let probes = async {
                 sleep(PROBE_PAUSE).await;
-                while self.keeps_primary(&primary).await {
+                while self.is_still_primary(&primary).await {
                     sleep(PROBE_PAUSE).await;
                 }
             };
@@ -156,7 +156,7 @@ impl Prober {
         let probe = |service: Service| {
             let prober = Arc::clone(self);
             let began = Instant::now();
-            async move { Ok((began, prober.ask(&service).await.map_err(broke)?)) }
+            async move { Ok((began, prober.send_probe(&service).await.map_err(broke)?)) }
         };
         loop {
             let (socket, (began, answer)) = finder.next_answer(probe).await?;
@@ -168,9 +168,9 @@ impl Prober {
     }
 
     /// Sends a probe, and returns whether the server is still the primary.
-    async fn keeps_primary(&self, Connected { server, cluster, .. }: &Connected) -> bool {
+    async fn is_still_primary(&self, Connected { server, cluster, .. }: &Connected) -> bool {
         let began = Instant::now();
-        let result = match timeout(self.timeout(), self.ask(&server.service)).await {
+        let result = match timeout(self.timeout(), self.send_probe(&server.service)).await {
             Ok(Ok(answer)) => self.on_answer(*cluster, began, answer).map_err(|rejection| rejection.answer),
             Ok(Err(error)) => Err(broke(error)),
             Err(_) => Err(UNANSWERED.to_owned()),
@@ -182,22 +182,22 @@ impl Prober {
 
     /// Handles the answer to a probe that was sent at `began`, from a server with this cluster id. Returns an error
     /// unless that server is the client's primary.
-    fn on_answer(&self, cluster: u128, began: Instant, answer: Probed) -> Result<(), Rejection> {
+    fn on_answer(&self, cluster: u128, began: Instant, answer: ProbeResult) -> Result<(), Rejection> {
         let view = answer?;
         // The client moves to another cluster only after a silence, just as a session does only after its lease has
         // expired.
-        let opened = self.cluster.on_opened(cluster, boot_ns() + nanoseconds(SILENCE));
-        opened.map_err(|answer| Rejection { answer, primary: Named::Nobody })?;
+        let opened = self.cluster.on_opened(cluster, boot_ns() + nanoseconds(SILENCE_TIMEOUT));
+        opened.map_err(|answer| Rejection { answer, primary: ReportedPrimary::Nobody })?;
         // The next search can then try members that are not among the configured endpoints.
         if let Some(view) = &view {
             self.cluster.on_view(view);
         }
-        self.last.send_replace(Answered { at: Instant::now(), took: began.elapsed() });
+        self.last.send_replace(AnsweredProbe { at: Instant::now(), took: began.elapsed() });
         Ok(())
     }
 
     /// Sends one probe together with a status call. An error means that the connection broke.
-    async fn ask(&self, service: &Service) -> Result<Probed, RpcError> {
+    async fn send_probe(&self, service: &Service) -> Result<ProbeResult, RpcError> {
         let query = self.query.lock().clone();
         let answer = async {
             // A query that was denied once is not sent again, and counts as denied.

@@ -79,7 +79,7 @@ impl Recoverer {
     /// Stops all hooks and starts no more, because the session is over.
     pub(crate) fn end(&self) {
         let mut core = self.core.lock();
-        core.on_over();
+        core.on_session_ended();
         drop(core.take_effects());
         self.running.lock().clear();
     }

@@ -25,17 +25,17 @@ use tokio::sync::{Semaphore, mpsc};
 use crate::core::session_events::SessionEvent;
 use crate::error::FlushError;
 use crate::shell::background::Background;
-use crate::shell::lease::LOOK;
+use crate::shell::lease::CLOCK_POLL_INTERVAL;
 use crate::shell::locks::local_lock::{Flush, LocalLock, LockContext};
 use crate::shell::shared::Shared;
 use crate::shell::sync::unpoisoned;
 
 /// The number of hooks that can run concurrently: enough to overlap their waits without overloading a store.
-const FLUSHES_AT_ONCE: usize = 32;
+const CONCURRENT_FLUSHES_MAX: usize = 32;
 /// The pause after a hook's first failure. It doubles with each further failure.
-const RETRY_MIN: Duration = Duration::from_millis(50);
+const RETRY_PAUSE_MIN: Duration = Duration::from_millis(50);
 /// The maximum pause after a failure.
-const RETRY_MAX: Duration = Duration::from_secs(5);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// The argument passed to a revoke hook.
 #[derive(Clone, Debug)]
@@ -171,7 +171,7 @@ impl Work {
     }
 
     async fn run(mut self) {
-        let permits = Arc::new(Semaphore::new(FLUSHES_AT_ONCE));
+        let permits = Arc::new(Semaphore::new(CONCURRENT_FLUSHES_MAX));
         while let Some(job) = self.queue.recv().await {
             match job {
                 Job::Tell(event) => self.call(event),
@@ -214,23 +214,27 @@ fn spawn(runtime: Background, work: impl Future<Output = ()> + Send + 'static) -
 
 /// Calls the hook until it succeeds or must no longer run.
 async fn flush(flush: Flush, hooks: Arc<RwLock<Hooks>>, permits: Arc<Semaphore>, limit: Duration) {
-    select(std::pin::pin!(flush.moot()), std::pin::pin!(until_flushed(&flush, &hooks, &permits, limit))).await;
+    select(
+        std::pin::pin!(flush.until_obsolete()),
+        std::pin::pin!(retry_until_flushed(&flush, &hooks, &permits, limit)),
+    )
+    .await;
     flush.end();
 }
 
-async fn until_flushed(flush: &Flush, hooks: &RwLock<Hooks>, permits: &Semaphore, limit: Duration) {
+async fn retry_until_flushed(flush: &Flush, hooks: &RwLock<Hooks>, permits: &Semaphore, limit: Duration) {
     let lease = flush.local.lease();
-    let mut pause = RETRY_MIN;
+    let mut pause = RETRY_PAUSE_MIN;
     loop {
         // Waiting for the permit can take a long time, so the lease is checked afterwards.
         let permit = permits.acquire().await;
         let changed = lease.changed.notified();
         if lease.left().is_zero() {
             drop(permit);
-            drop(tokio::time::timeout(LOOK, changed).await);
+            drop(tokio::time::timeout(CLOCK_POLL_INTERVAL, changed).await);
             continue;
         }
-        let over = std::pin::pin!(lease.over());
+        let over = std::pin::pin!(lease.until_lapsed());
         let attempt = std::pin::pin!(attempt(flush, hooks, limit));
         let error = match select(over, attempt).await {
             Either::Left(_) => continue,
@@ -244,7 +248,7 @@ async fn until_flushed(flush: &Flush, hooks: &RwLock<Hooks>, permits: &Semaphore
             "the revoke hook failed; the client keeps the lock and tries again"
         );
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(RETRY_MAX);
+        pause = (pause * 2).min(RETRY_PAUSE_MAX);
     }
 }
 

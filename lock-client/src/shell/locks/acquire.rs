@@ -22,11 +22,11 @@ use crate::shell::shared::Shared;
 pub(super) const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
 /// A shorter wait is extended until the first answer, up to this long. Otherwise any wait shorter than a round trip
 /// would report an outage.
-const ANSWER_WAIT: Duration = Duration::from_millis(250);
+const FIRST_ANSWER_WAIT_MAX: Duration = Duration::from_millis(250);
 /// How often such a wait checks for that answer.
-const ANSWER_CHECK: Duration = Duration::from_millis(1);
+const ANSWER_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The reason given for a timeout when there is neither an answer nor a known outage.
-const NO_REPORT: &str = "the primary did not respond in time";
+const NO_RESPONSE: &str = "the primary did not respond in time";
 
 /// Removes a lock from the table if an acquire ends without getting it (C7).
 pub(crate) struct Wanted<'a> {
@@ -48,7 +48,7 @@ impl Drop for Wanted<'_> {
     fn drop(&mut self) {
         // The table holds one reference. A guard or another user would hold a third.
         if let Some(local) = self.local.take_if(|local| Arc::strong_count(local) == 2 && !local.is_inherited()) {
-            self.locks.table.remove_unknown(local);
+            self.locks.table.remove_if_unused(local);
         }
     }
 }
@@ -90,7 +90,7 @@ impl Acquire<'_> {
 
     async fn wait_in_order(self) -> Result<LockGuard, AcquireError> {
         self.local.first_questions.wait().await;
-        self.wait().await.inspect(LockGuard::count_win)
+        self.wait().await.inspect(LockGuard::fail_conflicting_tries)
     }
 
     pub(super) async fn wait(self) -> Result<LockGuard, AcquireError> {
@@ -146,7 +146,9 @@ pub(crate) async fn timed<T>(
             return Ok(acquired);
         }
         match reason() {
-            NO_REPORT if !timeout.is_zero() && began.elapsed() < ANSWER_WAIT => limit = ANSWER_CHECK,
+            NO_RESPONSE if !timeout.is_zero() && began.elapsed() < FIRST_ANSWER_WAIT_MAX => {
+                limit = ANSWER_POLL_INTERVAL
+            }
             reason => return Err(AcquireError::Timeout { waited: timeout, reason }),
         }
     }
@@ -160,7 +162,7 @@ pub(super) fn has_local_user(shared: &Shared, locals: &LocalLocks) -> bool {
     let is_live = shared.lease.live_term().is_some();
     locals
         .iter()
-        .any(|(local, mode)| local.look(|cache| (is_live || cache.has_graces()) && cache.is_used_against(*mode)))
+        .any(|(local, mode)| local.look(|cache| (is_live || cache.has_grace_users()) && cache.is_used_against(*mode)))
 }
 
 pub(super) fn was_in_use(locals: &LocalLocks, since_ns: u64) -> bool {
@@ -169,11 +171,11 @@ pub(super) fn was_in_use(locals: &LocalLocks, since_ns: u64) -> bool {
 
 /// The cause of a timeout. `is_in_use` means that the server or a local user has reported the lock in use.
 pub(crate) fn timeout_reason(shared: &Shared, is_in_use: bool) -> &'static str {
-    outage(shared).unwrap_or(if is_in_use { IN_USE } else { NO_REPORT })
+    outage_reason(shared).unwrap_or(if is_in_use { IN_USE } else { NO_RESPONSE })
 }
 
 /// Why no server can report whether a lock is in use; `None` if one can.
-pub(super) fn outage(shared: &Shared) -> Option<&'static str> {
+pub(super) fn outage_reason(shared: &Shared) -> Option<&'static str> {
     match (shared.lease.live_term(), shared.calls.is_disconnected()) {
         (None, _) => Some("the session is suspended, because no primary has renewed its lease"),
         (Some(_), true) => Some("there is no connection to a primary"),

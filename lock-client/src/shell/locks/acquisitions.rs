@@ -31,7 +31,7 @@ impl Acquisitions {
     }
 
     /// The highest token that a stale critical section keeps, or 0.
-    pub(super) fn kept(&self, is_lost: impl Fn(&GuardKey) -> bool) -> FencingToken {
+    pub(super) fn highest_stale_token(&self, is_lost: impl Fn(&GuardKey) -> bool) -> FencingToken {
         let list = self.lock();
         let lost = list.running.iter().filter(|key| is_lost(key) && list.passes == 0);
         lost.map(|key| key.token).max().unwrap_or(FencingToken(0))

@@ -75,7 +75,7 @@ impl CachePolicy {
     }
 
     /// Returns whether this is the earliest check.
-    pub(super) fn plan_check(&self, check_ns: u64, name: LockName, token: FencingToken) -> bool {
+    pub(super) fn schedule_check(&self, check_ns: u64, name: LockName, token: FencingToken) -> bool {
         let mut hot = self.hot.lock();
         hot.insert((check_ns, name, token));
         self.next_check_ns.fetch_min(check_ns, Ordering::SeqCst) > check_ns
@@ -91,13 +91,13 @@ impl CachePolicy {
 
     /// Whether to keep this grant after an acquisition ends in this cache mode. An application that has a hook keeps
     /// data under its locks.
-    pub(crate) fn keeps<W>(
+    pub(crate) fn should_keep<W>(
         &self,
         cache: &mut CachedLock<W>,
         Ended { name_hash, token, cache_mode, is_pinned, now_ns }: Ended,
         has_hook: bool,
     ) -> bool {
-        let pays = cache.has_won_trial() || is_pinned || self.score().favours(token);
+        let pays = cache.has_won_trial() || is_pinned || self.score().selects_for_trial(token);
         match (cache_mode, self.caching) {
             (CacheMode::Never, _) | (_, Caching::Never) => false,
             (CacheMode::Explicit, Caching::Always) => true,

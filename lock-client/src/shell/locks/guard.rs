@@ -78,7 +78,7 @@ impl LockGuard {
 
     /// Makes the client's pending try-acquires fail if they conflict with this guard. Call this before the application
     /// gets the guard.
-    pub(super) fn count_win(&self) {
+    pub(super) fn fail_conflicting_tries(&self) {
         self.local.wins.count(self.key.mode);
         if let Some(context) = self.local.context() {
             context.stepped.notify_waiters();
@@ -224,11 +224,11 @@ impl LockGuard {
     /// See [`UpgradeError`].
     pub async fn upgrade(self) -> Result<LockGuard, UpgradeError> {
         let origin = self.local.lease().origin.clone();
-        origin.confine(UpgradeError::Ended(AcquireError::SessionLost), self.upgrade_here()).await
+        origin.confine(UpgradeError::Ended(AcquireError::SessionLost), self.upgrade_in_owner_process()).await
     }
 
     /// Does the work of [`LockGuard::upgrade`], in the process that owns the session.
-    async fn upgrade_here(mut self) -> Result<LockGuard, UpgradeError> {
+    async fn upgrade_in_owner_process(mut self) -> Result<LockGuard, UpgradeError> {
         if self.mode() == Mode::Exclusive {
             return Ok(self);
         }

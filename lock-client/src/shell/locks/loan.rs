@@ -29,7 +29,7 @@ const TERM_SHIFT: u32 = 3;
 const TOKEN_SHIFT: u32 = 11;
 /// The first lease term that does not fit. After its lease has lapsed 256 times, a session uses the mutex for every
 /// acquire.
-const TERM_END: u64 = 1 << (TOKEN_SHIFT - TERM_SHIFT);
+const TERM_LIMIT: u64 = 1 << (TOKEN_SHIFT - TERM_SHIFT);
 
 /// The loan of one lock.
 #[derive(Debug, Default)]
@@ -54,7 +54,7 @@ impl Loan {
     pub(crate) fn take(&self, mode: Mode, term: u64, now_ns: u64) -> Option<FencingToken> {
         let word = self.word.load(Ordering::Relaxed);
         let covers = mode == Mode::Shared || word & HELD_EXCLUSIVE != 0;
-        if word == NONE || word & USED != 0 || (word >> TERM_SHIFT) % TERM_END != term || !covers {
+        if word == NONE || word & USED != 0 || (word >> TERM_SHIFT) % TERM_LIMIT != term || !covers {
             return None;
         }
         self.used_ns.store(now_ns, Ordering::Relaxed);
@@ -95,7 +95,7 @@ impl Loan {
 /// The bits for the token and the lease term, or `None` if they do not fit.
 #[inline]
 fn word_of(GuardKey { token, term, .. }: GuardKey) -> Option<u64> {
-    let fits = (1..=u64::MAX >> TOKEN_SHIFT).contains(&token.0) && term < TERM_END;
+    let fits = (1..=u64::MAX >> TOKEN_SHIFT).contains(&token.0) && term < TERM_LIMIT;
     fits.then_some(token.0 << TOKEN_SHIFT | term << TERM_SHIFT)
 }
 
@@ -129,7 +129,7 @@ mod tests {
     fn a_loan_serves_one_user_of_its_term_and_mode() {
         with_loan(key(7, Shared, 2), |loan| {
             assert_eq!(loan.take(Exclusive, 2, 10), None);
-            assert_eq!([1, 3, 2 + TERM_END].map(|term| loan.take(Shared, term, 10)), [None; 3]);
+            assert_eq!([1, 3, 2 + TERM_LIMIT].map(|term| loan.take(Shared, term, 10)), [None; 3]);
             assert_eq!(loan.take(Shared, 2, 10), Some(FencingToken(7)));
             assert_eq!(loan.take(Shared, 2, 11), None);
         });
@@ -161,9 +161,9 @@ mod tests {
     #[test]
     fn numbers_that_do_not_fit_into_the_word_are_not_lent() {
         with_loan(key(1 << 53, Shared, 0), |loan| assert_eq!(loan.recall(), None));
-        with_loan(key(7, Shared, TERM_END), |loan| assert_eq!(loan.recall(), None));
-        with_loan(key((1 << 53) - 1, Shared, TERM_END - 1), |loan| {
-            assert_eq!(loan.take(Shared, TERM_END - 1, 10), Some(FencingToken((1 << 53) - 1)));
+        with_loan(key(7, Shared, TERM_LIMIT), |loan| assert_eq!(loan.recall(), None));
+        with_loan(key((1 << 53) - 1, Shared, TERM_LIMIT - 1), |loan| {
+            assert_eq!(loan.take(Shared, TERM_LIMIT - 1, 10), Some(FencingToken((1 << 53) - 1)));
         });
     }
 }

@@ -41,7 +41,7 @@ pub(crate) struct LockContext {
     pub(super) shared: Arc<Shared>,
     pub(super) policy: CachePolicy,
     /// The sets that users are waiting for.
-    pub(super) sets: Mutex<BTreeMap<SetId, Cells>>,
+    pub(super) sets: Mutex<BTreeMap<SetId, SetLocks>>,
     /// The next renewal checks whether the revokes for these locks still apply.
     pub(super) revoked: Mutex<BTreeSet<LockName>>,
     /// Notified after each step, which may have finished a flush or shown that a lock is in use.
@@ -53,7 +53,7 @@ pub(crate) struct LockContext {
 }
 
 /// The locks of a set, by name.
-pub(crate) type Cells = Arc<[(Arc<LocalLock>, Mode)]>;
+pub(crate) type SetLocks = Arc<[(Arc<LocalLock>, Mode)]>;
 
 impl LockContext {
     pub(crate) fn has_revoke_hook(&self) -> bool {
@@ -96,7 +96,7 @@ impl Flush {
     }
 
     /// Resolves once the hook must no longer run.
-    pub(crate) async fn moot(&self) {
+    pub(crate) async fn until_obsolete(&self) {
         self.local.lease().until(|| self.is_moot()).await;
     }
 
@@ -117,7 +117,7 @@ pub struct Reply {
 type Sender = fn(&Shared);
 
 /// The result of a step, to be carried out once no mutex is held.
-pub(crate) struct Decided {
+pub(crate) struct StepResult {
     effects: Vec<Effect<Reply>>,
     /// The step has learned that an operator has ended a grant.
     forced: bool,
@@ -350,7 +350,7 @@ impl LocalLock {
         let now_ns = self.lease.clock.boot_ns();
         let ended = Ended { name_hash: self.name_hash, token, cache_mode, is_pinned: self.is_pinned(), now_ns };
         let has_hook = context.has_recovery_hook || context.has_revoke_hook();
-        let keeps = context.policy.keeps(&mut cache, ended, has_hook);
+        let keeps = context.policy.should_keep(&mut cache, ended, has_hook);
         if !keeps {
             let (_, decided) = self.decide(context, &mut cache, &mut context.shared.outbox.lock(), CachedLock::give_up);
             drop(cache);
@@ -369,7 +369,7 @@ impl LocalLock {
         let mut is_earliest_check = false;
         if is_hot {
             let cold_ns = now_ns.saturating_add(HOT_IDLE_NS);
-            is_earliest_check = context.policy.plan_check(cold_ns, self.name.clone(), token);
+            is_earliest_check = context.policy.schedule_check(cold_ns, self.name.clone(), token);
         }
         if is_earliest_check || is_first_cached {
             context.shared.wake_clerk();
@@ -406,7 +406,7 @@ impl LocalLock {
     pub(super) fn is_in_use_against(&self, mode: Mode) -> bool {
         let cache = self.lock();
         let live_term = self.lease.live_term().map(|(term, _)| term);
-        cache.has_valid_user_against(mode, live_term) && self.unused_guards.load(Ordering::SeqCst) == 0
+        cache.has_conflicting_valid_user(mode, live_term) && self.unused_guards.load(Ordering::SeqCst) == 0
     }
 
     /// Reads the core's state.
@@ -443,7 +443,7 @@ impl LocalLock {
         cache: &mut CachedLock<Reply>,
         outbox: &mut Outbox,
         decide: impl FnOnce(&mut CachedLock<Reply>, &mut Step<'_, Reply>) -> R,
-    ) -> (R, Decided) {
+    ) -> (R, StepResult) {
         let mut effects = Vec::new();
         let (live, now_ns) = match self.lease.live_term() {
             Some((term, now_ns)) => (term == cache.term(), now_ns),
@@ -471,11 +471,11 @@ impl LocalLock {
         let revoked = cache.is_revoked_under_readers();
         let stale_until_ns = cache.stale_until_ns();
         let trial = cache.take_trial_result();
-        (result, Decided { effects, forced, unsent, wanted, revoked, stale_until_ns, trial })
+        (result, StepResult { effects, forced, unsent, wanted, revoked, stale_until_ns, trial })
     }
 
     /// Carries out a decision. The caller holds no mutex.
-    pub(crate) fn after(self: &Arc<Self>, context: &LockContext, done: Decided, send: Sender) {
+    pub(crate) fn after(self: &Arc<Self>, context: &LockContext, done: StepResult, send: Sender) {
         if done.unsent {
             send(&context.shared);
         }
@@ -521,10 +521,12 @@ impl LocalLock {
         }
         // No critical section can be stale in the first term.
         if term > 0 {
-            if cache.has_graces() {
-                cache.end_graces(|began, grace| self.lease.has_outlasted(began, grace));
+            if cache.has_grace_users() {
+                cache.expire_grace_periods(|began, grace| self.lease.has_outlasted(began, grace));
             }
-            cache.set_stale_section(self.acquisitions.kept(|key| self.lease.has_lost(key.term, key.grace, term)));
+            cache.set_stale_section(
+                self.acquisitions.highest_stale_token(|key| self.lease.has_lost(key.term, key.grace, term)),
+            );
         }
         cache
     }

@@ -20,15 +20,15 @@ use crate::shell::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use crate::shell::sync::{Mutex, Notify};
 
 /// After settling this many locks, the clerk checks the lease before it settles more.
-const SETTLED_AT_ONCE: usize = 4096;
+const SETTLE_BATCH_SIZE: usize = 4096;
 /// The interval between sweeps is the idle time limit divided by this number, clamped to the two bounds.
-const SWEEPS_IN_IDLE_TIME: u32 = 8;
-const SWEEP_MIN: Duration = Duration::from_millis(5);
-const SWEEP_MAX: Duration = Duration::from_secs(60);
+const SWEEPS_PER_IDLE_LIMIT: u32 = 8;
+const SWEEP_INTERVAL_MIN: Duration = Duration::from_millis(5);
+const SWEEP_INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// The idle time limit while the cluster is near its limit of lock entries, in ns.
 const NEAR_LOCK_LIMIT_IDLE_NS: u64 = 1_000_000_000;
 /// Maximum number of hot locks that the clerk examines before it checks the lease again.
-const CHECKS_AT_ONCE: usize = 1024;
+const CHECK_BATCH_SIZE: usize = 1024;
 /// Maximum number of a client's local users that can wait at the same time. The server has the same limit per session.
 const WAITERS_MAX: usize = 65_536;
 
@@ -85,9 +85,9 @@ impl Locks {
     }
 
     /// Counts waiters until the result is dropped. Returns an error if they exceed [`WAITERS_MAX`].
-    pub(super) fn count_waiters(&self, count: usize) -> Result<Counted<'_>, AcquireError> {
+    pub(super) fn count_waiters(&self, count: usize) -> Result<WaiterCountGuard<'_>, AcquireError> {
         let before = self.waiters.fetch_add(count, Ordering::Relaxed);
-        let counted = Counted(self, count);
+        let counted = WaiterCountGuard(self, count);
         let limit =
             || AcquireError::Limit(format!("{WAITERS_MAX} calls are already waiting in this client; retry later"));
         (before + count <= WAITERS_MAX).then_some(counted).ok_or_else(limit)
@@ -100,9 +100,9 @@ impl Locks {
     }
 }
 
-pub(super) struct Counted<'a>(&'a Locks, usize);
+pub(super) struct WaiterCountGuard<'a>(&'a Locks, usize);
 
-impl Drop for Counted<'_> {
+impl Drop for WaiterCountGuard<'_> {
     fn drop(&mut self) {
         self.0.waiters.fetch_sub(self.1, Ordering::Relaxed);
     }
@@ -121,14 +121,14 @@ impl LockTable for Locks {
         let made = || self.table.local(name.as_str()).ok();
         let local = self.table.find(name.as_str()).or_else(|| make.then(made).flatten())?;
         let result = local.step(decide);
-        self.table.remove_unknown(local);
+        self.table.remove_if_unused(local);
         result
     }
 
     fn is_in_use_against(&self, name: &LockName, mode: Mode) -> bool {
         let Some(local) = self.table.find(name.as_str()) else { return false };
         let is_in_use = local.is_in_use_against(mode);
-        self.table.remove_unknown(local);
+        self.table.remove_if_unused(local);
         is_in_use
     }
 
@@ -144,13 +144,13 @@ impl LockTable for Locks {
 
     fn settle_more(&self) {
         let mut settled = 0;
-        while let Some(locals) = self.table.shard_cells(self.next_shard.load(Ordering::Relaxed)) {
+        while let Some(locals) = self.table.shard_locks(self.next_shard.load(Ordering::Relaxed)) {
             self.next_shard.fetch_add(1, Ordering::Relaxed);
             settled += locals.len();
             for local in locals {
                 local.step(CachedLock::settle);
             }
-            if settled >= SETTLED_AT_ONCE {
+            if settled >= SETTLE_BATCH_SIZE {
                 return self.shared.wake_clerk();
             }
         }
@@ -162,12 +162,12 @@ impl LockTable for Locks {
 
     fn cool(&self, now_ns: u64) {
         let policy = &self.context.policy;
-        for (name, token) in std::iter::from_fn(|| policy.take_due_check(now_ns)).take(CHECKS_AT_ONCE) {
+        for (name, token) in std::iter::from_fn(|| policy.take_due_check(now_ns)).take(CHECK_BATCH_SIZE) {
             if let Some(local) = self.table.find(name.as_str())
                 && let Some(Some(check_ns)) =
                     local.step(|cache, step| local.is_hot().then(|| cache.cool(token, step))?)
             {
-                policy.plan_check(check_ns, name, token);
+                policy.schedule_check(check_ns, name, token);
             }
         }
     }
@@ -183,7 +183,7 @@ impl LockTable for Locks {
             evicted |= local.step(|cache, step| cache.evict(step)) == Some(true);
         }
         // Without a valid lease, the client evicts nothing and sweeps again at the next interval.
-        let is_sweeping = overdue.is_cut() && evicted;
+        let is_sweeping = overdue.is_truncated() && evicted;
         self.is_sweeping.store(is_sweeping, Ordering::Relaxed);
         self.is_near_lock_limit.fetch_and(is_sweeping, Ordering::Relaxed);
         if is_sweeping {
@@ -192,7 +192,8 @@ impl LockTable for Locks {
     }
 
     fn sweep_interval(&self) -> Duration {
-        (Duration::from_nanos(self.limits.idle_ns) / SWEEPS_IN_IDLE_TIME).clamp(SWEEP_MIN, SWEEP_MAX)
+        (Duration::from_nanos(self.limits.idle_ns) / SWEEPS_PER_IDLE_LIMIT)
+            .clamp(SWEEP_INTERVAL_MIN, SWEEP_INTERVAL_MAX)
     }
 
     fn on_near_lock_limit(&self) {

@@ -28,7 +28,7 @@ pub(crate) struct ActiveRun(Arc<LocalLock>);
 impl ActiveRun {
     pub(crate) fn begin(guard: &LockGuard) -> Self {
         guard.local.wins.begin_run();
-        guard.count_win();
+        guard.fail_conflicting_tries();
         ActiveRun(Arc::clone(&guard.local))
     }
 }
@@ -45,7 +45,7 @@ pub(super) async fn unless_won_locally<T>(
     locals: &LocalLocks,
     attempt: impl Future<Output = Result<Option<T>, AcquireError>>,
 ) -> Result<Option<T>, AcquireError> {
-    let wins = || locals.iter().map(|(local, mode)| local.wins.against(*mode)).fold(0, u32::wrapping_add);
+    let wins = || locals.iter().map(|(local, mode)| local.wins.conflicting_with(*mode)).fold(0, u32::wrapping_add);
     let earlier_wins = wins();
     if locals.iter().any(|lock| is_held_by_application(locks, lock)) {
         return Ok(None);

@@ -138,7 +138,7 @@ impl Pass {
     pub fn take_report(&self) -> Option<&LockName> {
         let Pass(OccupiedLock(local)) = self;
         let (term, _) = local.lease().live_term()?;
-        if local.look(CachedLock::has_graces) {
+        if local.look(CachedLock::has_grace_users) {
             return None;
         }
         let mut list = local.acquisitions.lock();

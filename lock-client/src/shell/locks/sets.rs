@@ -15,7 +15,7 @@ use crate::core::cache::SetId;
 use crate::core::cache::acquisitions::CacheMode;
 use crate::error::AcquireError;
 use crate::shell::locks::guard::{LockGuard, Waiting};
-use crate::shell::locks::local_lock::{Cells, LockContext};
+use crate::shell::locks::local_lock::{LockContext, SetLocks};
 use crate::shell::locks::maintenance::Locks;
 use crate::shell::locks::{pending_tries, tries};
 use crate::shell::shared::Shared;
@@ -23,13 +23,13 @@ use crate::shell::shared::Shared;
 /// Acquires all of these locks. Returns the guards in the same order.
 pub(crate) async fn acquire_all(
     locks: &Locks,
-    locals: Cells,
+    locals: SetLocks,
     cache_mode: CacheMode,
 ) -> Result<Vec<LockGuard>, AcquireError> {
     tries::wait_for_first_questions(&locals).await;
     let guards = join_queues(locks, locals, cache_mode).await?;
     for guard in &guards {
-        guard.count_win();
+        guard.fail_conflicting_tries();
     }
     Ok(guards)
 }
@@ -37,18 +37,18 @@ pub(crate) async fn acquire_all(
 /// Like [`acquire_all`], but returns `None` if one of the locks is in use.
 pub(crate) async fn attempt_all(
     locks: &Locks,
-    locals: &Cells,
+    locals: &SetLocks,
     cache_mode: CacheMode,
 ) -> Result<Option<Vec<LockGuard>>, AcquireError> {
     let attempt = tries::attempt(locks, locals, join_queues(locks, Arc::clone(locals), cache_mode));
     let guards = pending_tries::unless_won_locally(locks, locals, attempt).await?;
     for guard in guards.iter().flatten() {
-        guard.count_win();
+        guard.fail_conflicting_tries();
     }
     Ok(guards)
 }
 
-async fn join_queues(locks: &Locks, locals: Cells, cache_mode: CacheMode) -> Result<Vec<LockGuard>, AcquireError> {
+async fn join_queues(locks: &Locks, locals: SetLocks, cache_mode: CacheMode) -> Result<Vec<LockGuard>, AcquireError> {
     let mut guards = loop {
         if let Some(guards) = take_cached(&locals, cache_mode)
             && guards.iter().all(LockGuard::is_valid)
@@ -75,15 +75,15 @@ async fn join_queues(locks: &Locks, locals: Cells, cache_mode: CacheMode) -> Res
 
 /// Returns the guards if all locks are cached and free. If any is not, the other guards are dropped.
 #[inline]
-fn take_cached(locals: &Cells, cache_mode: CacheMode) -> Option<Vec<LockGuard>> {
+fn take_cached(locals: &SetLocks, cache_mode: CacheMode) -> Option<Vec<LockGuard>> {
     locals.iter().map(|(local, mode)| LockGuard::cached(local, *mode, cache_mode)).collect()
 }
 
 /// Waits for all locks in the set. Returns `None` if the set dissolved.
-async fn wait(locks: &Locks, locals: &Cells, cache_mode: CacheMode) -> Result<Option<Vec<LockGuard>>, AcquireError> {
+async fn wait(locks: &Locks, locals: &SetLocks, cache_mode: CacheMode) -> Result<Option<Vec<LockGuard>>, AcquireError> {
     let _counted = locks.count_waiters(locals.len())?;
     let id = SetId(locks.next_set.fetch_add(1, Ordering::Relaxed));
-    let mut queueing = Queueing { context: &locks.context, id, waits: Vec::new() };
+    let mut queueing = QueuedSet { context: &locks.context, id, waits: Vec::new() };
     queueing.join(locals, cache_mode)?;
     // Wait for all answers concurrently, so that if the server rejects one lock, the error is returned immediately,
     // even if another lock stays in use for a long time.
@@ -94,15 +94,15 @@ async fn wait(locks: &Locks, locals: &Cells, cache_mode: CacheMode) -> Result<Op
 }
 
 /// Dropping this removes the set from all queues.
-struct Queueing<'a> {
+struct QueuedSet<'a> {
     context: &'a LockContext,
     id: SetId,
     waits: Vec<Waiting>,
 }
 
-impl Queueing<'_> {
-    fn join(&mut self, locals: &Cells, cache_mode: CacheMode) -> Result<(), AcquireError> {
-        let Queueing { context, id, ref mut waits } = *self;
+impl QueuedSet<'_> {
+    fn join(&mut self, locals: &SetLocks, cache_mode: CacheMode) -> Result<(), AcquireError> {
+        let QueuedSet { context, id, ref mut waits } = *self;
         context.sets.lock().insert(id, Arc::clone(locals));
         let mut caches: Vec<_> = locals.iter().map(|(local, _)| local.lock()).collect();
         // The stage is read while the mutexes are held; see `closing.rs`.
@@ -127,7 +127,7 @@ impl Queueing<'_> {
     }
 }
 
-impl Drop for Queueing<'_> {
+impl Drop for QueuedSet<'_> {
     fn drop(&mut self) {
         // Do this before the waits end, so that no other thread requests the set.
         self.context.sets.lock().remove(&self.id);

@@ -30,9 +30,9 @@ const SHARDS: usize = 32;
 const SHARDS: usize = 2;
 /// Maximum number of locks that one search examines. This takes about a millisecond on the thread that renews the
 /// lease.
-const LOOKS_MAX: usize = 4096;
+const SCAN_MAX: usize = 4096;
 /// A search gives up after this many consecutive locks that are in use, because most of the cache is then in use.
-const FUTILE_LOOKS_MAX: usize = 1024;
+const FUTILE_SCAN_MAX: usize = 1024;
 
 /// Hash function for lock names.
 #[derive(Clone, Debug)]
@@ -58,7 +58,7 @@ impl BuildHasher for NameHasher {
 #[cfg(test)]
 thread_local! {
     /// The number of calls to [`Table::locals`].
-    pub(crate) static VISITS_TO_ALL: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
+    pub(crate) static FULL_SCAN_COUNT: std::cell::Cell<usize> = const { std::cell::Cell::new(0) };
 }
 
 /// The locks by name.
@@ -110,8 +110,8 @@ pub(crate) struct Overdue {
 
 impl Overdue {
     /// Whether the search stopped at its limit, so that there may be more overdue locks.
-    pub(crate) fn is_cut(&self) -> bool {
-        self.looks == LOOKS_MAX
+    pub(crate) fn is_truncated(&self) -> bool {
+        self.looks == SCAN_MAX
     }
 }
 
@@ -153,18 +153,18 @@ impl Table {
     /// Returns all locks. This takes time proportional to the size of the table, so use it only when ending a session.
     pub(crate) fn locals(&self) -> Vec<Arc<LocalLock>> {
         #[cfg(test)]
-        VISITS_TO_ALL.set(VISITS_TO_ALL.get() + 1);
-        (0..SHARDS).filter_map(|shard| self.shard_cells(shard)).flatten().collect()
+        FULL_SCAN_COUNT.set(FULL_SCAN_COUNT.get() + 1);
+        (0..SHARDS).filter_map(|shard| self.shard_locks(shard)).flatten().collect()
     }
 
     /// Returns the locks of one shard, or `None` after the last shard.
-    pub(crate) fn shard_cells(&self, shard: usize) -> Option<Vec<Arc<LocalLock>>> {
+    pub(crate) fn shard_locks(&self, shard: usize) -> Option<Vec<Arc<LocalLock>>> {
         let shard = self.shards.get(shard)?.lock();
         Some(shard.locals.iter().map(|entry| Arc::clone(&entry.local)).collect())
     }
 
     /// Removes a lock that the session neither holds nor has requested, if this is the last handle to it.
-    pub(crate) fn remove_unknown(&self, local: Arc<LocalLock>) {
+    pub(crate) fn remove_if_unused(&self, local: Arc<LocalLock>) {
         // The release that confirms a forced release may still be unanswered. A later search removes such a lock, as
         // well as the locks that are kept because they are worth caching.
         if local.is_pinned()
@@ -188,7 +188,7 @@ impl Table {
     }
 
     /// Finds cached locks that the client should release: those that have been idle for longer than the limit and, if
-    /// the table is too large, those that have been idle the longest. One search examines at most [`LOOKS_MAX`] locks.
+    /// the table is too large, those that have been idle the longest. One search examines at most [`SCAN_MAX`] locks.
     pub(crate) fn overdue(&self, now_ns: u64, limits: CacheLimits) -> Overdue {
         let mut excess = self.len().saturating_sub(limits.locks);
         // The heap merges the orders of all shards, so the search always examines the oldest lock in the table.
@@ -198,13 +198,13 @@ impl Table {
         let mut futile = 0;
 
         // A lock in use moves to the end of the order, so the search examines it only once.
-        let looks_max = self.len().min(LOOKS_MAX);
+        let looks_max = self.len().min(SCAN_MAX);
         for looks in 0..looks_max {
             let Some(Reverse((used_ns, index))) = fronts.pop() else { break };
             let is_idle_too_long = now_ns.saturating_sub(used_ns) > limits.idle_ns;
             // If the oldest lock may stay, so may all others.
             let may_stay = excess == 0 && !is_idle_too_long;
-            if may_stay || futile >= FUTILE_LOOKS_MAX {
+            if may_stay || futile >= FUTILE_SCAN_MAX {
                 return Overdue { locals, looks };
             }
             let oldest = self.shards[index].lock().take_oldest(&self.hasher, now_ns);
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_finds_the_locks_idle_the_longest_and_looks_at_few_others() {
+    fn a_search_finds_the_longest_idle_locks_and_examines_few_others() {
         with_table(|table, _| {
             let overdue = table.overdue(LOCKS * MS, limits(2900));
             let number = |local: &Arc<LocalLock>| local.name().as_str()[1..].parse::<u64>().expect("a number");
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_in_a_table_within_its_limits_looks_at_no_lock() {
+    fn a_search_examines_no_lock_if_the_table_is_within_its_limits() {
         with_table(|table, _| assert_eq!(table.overdue(LOCKS * MS, limits(3000)).looks, 0));
     }
 
@@ -352,7 +352,7 @@ mod tests {
                 local.lock().start_cached(Mode::Exclusive, 0, LOCKS * MS).expect("it is cached");
             }
             let overdue = table.overdue(LOCKS * MS, limits(10));
-            assert!(overdue.locals.is_empty() && overdue.looks <= FUTILE_LOOKS_MAX, "{} looks", overdue.looks);
+            assert!(overdue.locals.is_empty() && overdue.looks <= FUTILE_SCAN_MAX, "{} looks", overdue.looks);
         });
     }
 

@@ -88,7 +88,7 @@ impl LockGuard {
         // Dropping `pending` cleans up, even if the caller drops this future.
         let local = &self.local;
         let key = self.key;
-        let pending = Pending { shared, local, grant: (local.name().clone(), key.token) };
+        let pending = PendingTransfer { shared, local, grant: (local.name().clone(), key.token) };
         let is_planned = local.step(|cache, step| cache.transfer(key, TicketUse::Transfer { secret, within_ms }, step));
         if is_planned != Some(true) {
             return Err(TransferError::NotHeld);
@@ -111,19 +111,19 @@ impl LockGuard {
 }
 
 /// A transfer that its caller is waiting for.
-struct Pending<'a> {
+struct PendingTransfer<'a> {
     shared: &'a Shared,
     local: &'a Arc<LocalLock>,
     grant: GrantKey,
 }
 
-impl Pending<'_> {
+impl PendingTransfer<'_> {
     fn end(&self) -> Option<Transfer> {
         self.shared.outbox.lock().end_transfer(&self.grant)
     }
 }
 
-impl Drop for Pending<'_> {
+impl Drop for PendingTransfer<'_> {
     fn drop(&mut self) {
         // The step wakes any close that is waiting for the transfer.
         self.local.step(|_, step| step.outbox.end_transfer(&self.grant));
@@ -143,5 +143,7 @@ pub(crate) async fn claim(locks: &Locks, ticket: &Ticket, cache_mode: CacheMode)
         None => Ok(cache.claim(ticket.secret(), reply, step)),
     });
     let claimed = waiting(claimer.unwrap_or(Err(AcquireError::Closed))?).await;
-    claimed.inspect(LockGuard::count_win).map_err(|error| error.map_or(ClaimError::Spent, ClaimError::Acquire))
+    claimed
+        .inspect(LockGuard::fail_conflicting_tries)
+        .map_err(|error| error.map_or(ClaimError::Spent, ClaimError::Acquire))
 }

@@ -17,7 +17,7 @@ use tokio::sync::RwLockReadGuard;
 use crate::core::cache::CachedLock;
 use crate::error::AcquireError;
 use crate::shell::locks::acquire::{
-    Acquire, LocalLocks, ROUND_TRIP_MAX, has_local_user, outage, timeout_reason, was_in_use,
+    Acquire, LocalLocks, ROUND_TRIP_MAX, has_local_user, outage_reason, timeout_reason, was_in_use,
 };
 use crate::shell::locks::guard::LockGuard;
 use crate::shell::locks::maintenance::Locks;
@@ -35,7 +35,7 @@ pub const TRY_WAIT: Duration = Duration::from_millis(100);
 const REPORT_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How long the first question may delay the acquire. Only the acquire can reveal a hung primary, and a silent holder
 /// must not double the time that a try-acquire takes.
-const FIRST_QUESTION_MAX: Duration = Duration::from_millis(10);
+const FIRST_QUESTION_WAIT_MAX: Duration = Duration::from_millis(10);
 /// The initial pause between a queued try-acquire's questions. It doubles after each "no".
 const QUESTION_PAUSE: Duration = Duration::from_millis(1);
 
@@ -49,7 +49,7 @@ impl Acquire<'_> {
             return Ok(Some(guard));
         }
         let guard = attempt(self.locks, &self.as_set(), self.wait()).await?;
-        Ok(guard.inspect(LockGuard::count_win))
+        Ok(guard.inspect(LockGuard::fail_conflicting_tries))
     }
 
     /// Like [`Acquire::attempt`], but does not wait for a local user that holds the lock or gets it first.
@@ -59,7 +59,7 @@ impl Acquire<'_> {
         }
         let set = self.as_set();
         let guard = pending_tries::unless_won_locally(self.locks, &set, attempt(self.locks, &set, self.wait())).await?;
-        Ok(guard.inspect(LockGuard::count_win))
+        Ok(guard.inspect(LockGuard::fail_conflicting_tries))
     }
 
     /// Waits in the queue until the lock has been in use for `holder_wait`, but does not wait for a local run of this
@@ -96,7 +96,7 @@ pub(super) async fn attempt<T>(
         let first_answer = if !expects_success(locks)
             && let Some(_begun) = begin_first_question(locals)
         {
-            shared.within(FIRST_QUESTION_MAX, &mut first).await
+            shared.within(FIRST_QUESTION_WAIT_MAX, &mut first).await
         } else {
             wait_for_first_questions(locals).await;
             Some(false)
@@ -154,7 +154,7 @@ fn expects_success(locks: &Locks) -> bool {
 /// Asks the first question for a try-acquire whose caller acquires the locks itself. After a "no", the try-acquire
 /// counts as successful unless [`until_used_elsewhere`] resolves.
 pub(crate) async fn ask_before_acquire(locks: &Locks, locals: &LocalLocks) -> bool {
-    let question = locks.shared.within(FIRST_QUESTION_MAX, is_used_elsewhere(&locks.shared, locals));
+    let question = locks.shared.within(FIRST_QUESTION_WAIT_MAX, is_used_elsewhere(&locks.shared, locals));
     let is_in_use = !expects_success(locks) && question.await == Some(true);
     count_try(locks, !is_in_use);
     is_in_use
@@ -173,7 +173,7 @@ fn begin_first_question(locals: &LocalLocks) -> Option<Vec<RwLockReadGuard<'_, (
     let mut questions = Vec::new();
     for (local, _) in locals {
         let question = local.first_questions.begin()?;
-        if !local.look(CachedLock::is_foreign) {
+        if !local.look(CachedLock::is_unused_locally) {
             return None;
         }
         questions.push(question);
@@ -222,7 +222,7 @@ async fn stays_in_use(locks: &Locks, locals: &LocalLocks, holder_wait: Duration)
         if !is_reported_in_use(locks, locals, time_left()).await {
             return false;
         }
-        let had_primary = outage(shared).is_none();
+        let had_primary = outage_reason(shared).is_none();
         let round_trip_max = shared.timeout(ROUND_TRIP_MAX);
         shared.sleep(holder_wait + asked.elapsed().min(round_trip_max)).await;
         // The user may have finished in the meantime, so that the lock depends on another answer.
@@ -231,7 +231,7 @@ async fn stays_in_use(locks: &Locks, locals: &LocalLocks, holder_wait: Duration)
         }
 
         // Without a primary, no grant could have arrived during the wait, so wait again.
-        let was_reachable = had_primary && outage(shared).is_none();
+        let was_reachable = had_primary && outage_reason(shared).is_none();
         if was_reachable || has_local_user(shared, locals) {
             return true;
         }

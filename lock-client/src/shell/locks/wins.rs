@@ -24,7 +24,7 @@ impl Wins {
     }
 
     /// The total number of wins that conflict with this mode.
-    pub(super) fn against(&self, mode: Mode) -> u32 {
+    pub(super) fn conflicting_with(&self, mode: Mode) -> u32 {
         let exclusive = self.exclusive.load(SeqCst);
         match mode {
             Mode::Shared => exclusive,

@@ -38,7 +38,7 @@ impl PermitRequest {
         Some(release)
     }
 
-    fn is(&self, state: &PermitState) -> bool {
+    fn has_state(&self, state: &PermitState) -> bool {
         !self.table.shared.lease.origin.is_forked() && self.table.core.lock().state(self.acquire) == Some(state)
     }
 
@@ -151,7 +151,8 @@ impl HeldPermit {
     /// See [`crate::Permit::loss`].
     pub fn loss(&self) -> Option<Loss> {
         let shared = &self.request.table.shared;
-        (!self.is_valid()).then(|| Loss::of(&shared.lease, Some(shared), || self.request.is(&PermitState::Forced)))
+        (!self.is_valid())
+            .then(|| Loss::of(&shared.lease, Some(shared), || self.request.has_state(&PermitState::Forced)))
     }
 
     /// The cluster of its session.
@@ -171,7 +172,7 @@ impl HeldPermit {
         GuardState::of(self.grace, self.is_valid(), || {
             let lease = &self.request.table.shared.lease;
             let has_lost = lease.origin.is_forked() || lease.has_lost(self.term, self.grace, lease.term());
-            has_lost || self.request.is(&PermitState::Forced)
+            has_lost || self.request.has_state(&PermitState::Forced)
         })
     }
 

@@ -44,7 +44,7 @@ impl Clerk {
             }
             loop {
                 self.heal();
-                if self.bench.users_left() == 0 && self.at_rest() {
+                if self.bench.users_left() == 0 && self.is_quiescent() {
                     return;
                 }
                 let inbox = &self.bench.shared.inbox;
@@ -61,30 +61,30 @@ impl Clerk {
             5..8 => self.notify(),
             8..10 => self.other_acquires(),
             10 => self.other_releases(),
-            11 => self.run_out(),
+            11 => self.expire_lease(),
             12 => self.renew(),
             13 => self.bench.parts.locks.sweep(),
             14 => self.force(),
             _ if self.bench.server_ends() => self.server_ends(),
-            _ => self.bench.shared.outbox.lock().queued.repeat_if(|_| true),
+            _ => self.bench.shared.outbox.lock().queued.resend_if(|_| true),
         }
     }
 
     fn heal(&mut self) {
         let mut runs_out = self.suspended;
         for token in self.bench.take_waiting_for_loss() {
-            runs_out |= thread_rng().gen_range(0..2) == 0 || !self.force_ours(token);
+            runs_out |= thread_rng().gen_range(0..2) == 0 || !self.force_release_ours(token);
         }
         if runs_out {
             if !self.suspended {
-                self.run_out();
+                self.expire_lease();
             }
             self.renew();
         }
         if self.bench.server_ends() {
             self.server_ends();
         }
-        self.bench.shared.outbox.lock().queued.repeat_if(|_| true);
+        self.bench.shared.outbox.lock().queued.resend_if(|_| true);
         loop {
             self.other_releases();
             let news = self.server(|server| server.notices().into_iter().any(|(client, _)| client == OURS));
@@ -98,7 +98,7 @@ impl Clerk {
     }
 
     /// Whether the session has ended, or is in use and has nothing to send.
-    fn at_rest(&self) -> bool {
+    fn is_quiescent(&self) -> bool {
         let over = self.bench.shared.is_over();
         over || (!self.bench.shared.outbox.lock().has_unsent() && self.bench.shared.ending().is_none())
     }
@@ -119,7 +119,7 @@ impl Clerk {
         let outcomes = self.server(|server| batch.requests.iter().map(|one| server.execute(OURS, one)).collect());
         if lose {
             shared.outbox.lock().on_disconnected();
-            shared.outbox.lock().queued.repeat_if(|_| true);
+            shared.outbox.lock().queued.resend_if(|_| true);
         } else {
             shared.outbox.lock().on_answered(batch.id);
             on_outcomes(&*self.bench.parts, batch.requests, outcomes);
@@ -171,7 +171,7 @@ impl Clerk {
     }
 
     /// The lease runs out, and a timer notices it.
-    fn run_out(&mut self) {
+    fn expire_lease(&mut self) {
         self.advance(LEASE_MS);
         on_time(&*self.bench.parts, self.now());
         self.bench.oracle.on_term_end(self.bench.shared.lease.term());
@@ -205,7 +205,7 @@ impl Clerk {
     }
 
     /// Forcibly releases this grant of the client's. Returns false if the client has no such grant.
-    fn force_ours(&mut self, token: FencingToken) -> bool {
+    fn force_release_ours(&mut self, token: FencingToken) -> bool {
         let is_forced = self.server(|server| {
             let which = server.holders.iter().position(|holder| (holder.0, holder.3) == (OURS, token.0));
             which.map(|which| server.force(which)).is_some()
@@ -218,7 +218,7 @@ impl Clerk {
     fn server_ends(&mut self) {
         self.advance(LEASE_MS);
         if let Some(local) = self.bench.parts.locks.table.find("l") {
-            self.bench.oracle.check_all_dead(&local);
+            self.bench.oracle.assert_all_invalid(&local);
         }
         self.server(|server| server.end(OURS));
         self.bench.parts.end(Stage::Lost);

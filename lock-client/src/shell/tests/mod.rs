@@ -40,7 +40,7 @@ use crate::shell::shared::Shared;
 use crate::shell::simulated::RUNTIME;
 use clerk::Clerk;
 use oracle::Oracle;
-use users::{Bench, release, user, yields};
+use users::{Bench, run_releaser, user, yield_times};
 
 /// The number of schedules per test and scheduler in the long run. `PLUMERIA_SCHEDULES` overrides it.
 const SCHEDULES: usize = 400;
@@ -62,7 +62,7 @@ fn bench() -> (Arc<Bench>, crate::shell::hooks::releaser::Work) {
     let recoverer = Recoverer::new(None, Duration::ZERO);
     let limits = CacheLimits { locks: 1, idle_ns: 0, caching: Caching::Always };
     let parts = SessionParts::new(shared, releaser, recoverer, limits);
-    // `users::release` acts as the hook.
+    // `users::run_releaser` acts as the hook.
     parts.releaser.on_revoke(&parts.locks.context, Arc::new(|_| Box::pin(async { Ok(()) })));
     (Arc::new(Bench::new(parts, Arc::new(Oracle::default()))), work)
 }
@@ -81,7 +81,7 @@ fn run(users: usize, steps: usize, ender: fn(&Arc<Bench>)) {
     let of_ender = Arc::clone(&bench);
     let ending = thread::spawn(move || ender(&of_ender));
     let of_releaser = Arc::clone(&bench);
-    let releasing = thread::spawn(move || release(&of_releaser, work));
+    let releasing = thread::spawn(move || run_releaser(&of_releaser, work));
     ending.join().expect("the schedule has failed");
     for thread in threads {
         thread.join().expect("the schedule has failed");
@@ -104,9 +104,9 @@ fn check(test: impl Fn() + Send + Sync + Clone + 'static) {
 }
 
 /// Prints the number of the schedule that failed.
-struct Count(&'static str, Arc<AtomicUsize>);
+struct ScheduleCounter(&'static str, Arc<AtomicUsize>);
 
-impl Drop for Count {
+impl Drop for ScheduleCounter {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("the {} scheduler failed at schedule {}", self.0, self.1.load(Ordering::Relaxed));
@@ -118,7 +118,7 @@ fn check_with(name: &'static str, scheduler: impl Scheduler + 'static, test: imp
     let mut config = Config::default();
     config.stack_size = STACK_SIZE_BYTES;
     config.silence_warnings = true;
-    let count = Count(name, Arc::new(AtomicUsize::new(0)));
+    let count = ScheduleCounter(name, Arc::new(AtomicUsize::new(0)));
     let each = Arc::clone(&count.1);
     Runner::new(scheduler, config).run(move || {
         each.fetch_add(1, Ordering::Relaxed);
@@ -128,12 +128,12 @@ fn check_with(name: &'static str, scheduler: impl Scheduler + 'static, test: imp
 }
 
 #[test]
-fn users_never_conflict_during_revokes_expiries_forced_ends_and_evictions() {
+fn users_never_conflict_during_revokes_expiries_forced_releases_and_evictions() {
     check(|| run(3, 14, |_| {}));
 }
 
 #[test]
-fn a_close_flushes_everything_and_tells_every_waiter() {
+fn close_flushes_everything_and_notifies_every_waiter() {
     check(|| {
         run(2, 8, |bench| {
             shuttle::future::block_on(async {
@@ -146,11 +146,11 @@ fn a_close_flushes_everything_and_tells_every_waiter() {
 }
 
 #[test]
-fn an_abandoned_session_tells_every_waiter_and_stops_every_hook() {
+fn an_abandoned_session_notifies_every_waiter_and_stops_every_hook() {
     check(|| {
         run(2, 8, |bench| {
             bench.let_hooks_hang();
-            shuttle::future::block_on(yields(30));
+            shuttle::future::block_on(yield_times(30));
             bench.parts.end(Stage::Closed);
             bench.wake_clerk();
         });
@@ -189,8 +189,8 @@ fn a_recovery_that_is_assigned_after_the_end_of_the_session_does_not_start() {
 }
 
 #[test]
-fn a_lost_session_tells_every_waiter_and_no_guard_outlives_it() {
-    check(|| run(2, 10, |bench| bench.let_server_end()));
+fn a_lost_session_notifies_every_waiter_and_no_guard_outlives_it() {
+    check(|| run(2, 10, |bench| bench.allow_session_end()));
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn a_session_without_handles_closes_when_no_user_has_or_wants_a_lock() {
 }
 
 #[test]
-fn concurrent_look_ups_and_a_removal_find_the_same_lock() {
+fn concurrent_lookups_and_a_removal_find_the_same_lock() {
     check(|| {
         let (bench, _work) = bench();
         let looks: Vec<_> = (0..2)
@@ -222,7 +222,7 @@ fn concurrent_look_ups_and_a_removal_find_the_same_lock() {
             })
             .collect();
         if let Some(local) = bench.parts.locks.table.find("l") {
-            bench.parts.locks.table.remove_unknown(local);
+            bench.parts.locks.table.remove_if_unused(local);
         }
         for look in looks {
             assert!(look.join().expect("the schedule has failed"), "another local took the name while one was held");

@@ -33,14 +33,14 @@ pub(super) struct Oracle {
 }
 
 impl Oracle {
-    fn look<R>(&self, at: impl FnOnce(&mut Seen) -> R) -> R {
+    fn with_seen<R>(&self, at: impl FnOnce(&mut Seen) -> R) -> R {
         at(&mut self.seen.lock().expect("a thread that panics fails the whole schedule"))
     }
 
     /// A user got a guard. `held` says whether the server knew its grant a moment earlier.
     pub(super) fn begin(&self, guard: &LockGuard, held: bool) -> u64 {
         let this = Acquisition { token: guard.token(), mode: guard.mode(), term: guard.key().term };
-        let (id, others, flushing) = self.look(|seen| {
+        let (id, others, flushing) = self.with_seen(|seen| {
             let others: Vec<Acquisition> = seen.acquisitions.values().copied().collect();
             seen.next += 1;
             seen.acquisitions.insert(seen.next, this);
@@ -60,16 +60,16 @@ impl Oracle {
     }
 
     /// The user is about to downgrade its guard.
-    pub(super) fn lower(&self, id: u64) {
-        self.look(|seen| {
+    pub(super) fn begin_downgrade(&self, id: u64) {
+        self.with_seen(|seen| {
             seen.acquisitions.entry(id).and_modify(|one| one.mode = Mode::Shared);
         });
     }
 
     /// The user has a new guard in place of the old one.
-    pub(super) fn change(&self, id: u64, guard: &LockGuard, local: &LocalLock) {
+    pub(super) fn replace_guard(&self, id: u64, guard: &LockGuard, local: &LocalLock) {
         let this = Acquisition { token: guard.token(), mode: guard.mode(), term: guard.key().term };
-        let others: Vec<Acquisition> = self.look(|seen| {
+        let others: Vec<Acquisition> = self.with_seen(|seen| {
             seen.acquisitions.insert(id, this);
             seen.acquisitions.iter().filter(|(other, _)| **other != id).map(|(_, one)| *one).collect()
         });
@@ -80,24 +80,24 @@ impl Oracle {
 
     /// The user is about to drop its guard.
     pub(super) fn end(&self, id: u64) {
-        self.look(|seen| seen.acquisitions.remove(&id));
+        self.with_seen(|seen| seen.acquisitions.remove(&id));
     }
 
     /// Lease terms before this one have ended.
     pub(super) fn on_term_end(&self, term: u64) {
-        self.look(|seen| seen.term = seen.term.max(term));
+        self.with_seen(|seen| seen.term = seen.term.max(term));
     }
 
     /// Fails if the guard is valid even though its lease term has already ended.
-    pub(super) fn check_dead(&self, guard: &LockGuard) {
-        let ended = self.look(|seen| seen.term > guard.key().term);
+    pub(super) fn assert_invalid_after_term(&self, guard: &LockGuard) {
+        let ended = self.with_seen(|seen| seen.term > guard.key().term);
         let valid = guard.is_valid();
         assert!(!(ended && valid), "a guard outlived its term");
     }
 
     /// The server is about to end the session. Fails if a guard is still valid.
-    pub(super) fn check_all_dead(&self, local: &LocalLock) {
-        let acquisitions: Vec<Acquisition> = self.look(|seen| seen.acquisitions.values().copied().collect());
+    pub(super) fn assert_all_invalid(&self, local: &LocalLock) {
+        let acquisitions: Vec<Acquisition> = self.with_seen(|seen| seen.acquisitions.values().copied().collect());
         for one in acquisitions {
             assert!(!is_valid(one, local), "{one:?} is valid while its grant ends at the server");
         }
@@ -105,7 +105,7 @@ impl Oracle {
 
     /// The hook starts. The session keeps the mode `to`.
     pub(super) fn begin_flush(&self, token: FencingToken, to: Option<Mode>, local: &LocalLock) {
-        let acquisitions: Vec<Acquisition> = self.look(|seen| {
+        let acquisitions: Vec<Acquisition> = self.with_seen(|seen| {
             assert!(
                 seen.flushing.replace((token, to)).is_none_or(|(before, _)| before != token),
                 "one grant flushed twice at once"
@@ -120,7 +120,7 @@ impl Oracle {
 
     /// The hook succeeded.
     pub(super) fn end_flush(&self) {
-        self.look(|seen| seen.flushing = None);
+        self.with_seen(|seen| seen.flushing = None);
     }
 }
 

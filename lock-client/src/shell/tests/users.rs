@@ -87,7 +87,7 @@ impl Bench {
     }
 
     /// Lets the clerk end the session on the server.
-    pub(super) fn let_server_end(&self) {
+    pub(super) fn allow_session_end(&self) {
         self.server_ends.store(1, Ordering::SeqCst);
         self.wake_clerk();
     }
@@ -97,7 +97,7 @@ impl Bench {
     }
 
     /// Whether the server knows this grant of ours, or is waiting for its forced release to be confirmed.
-    fn holds(&self, token: u64) -> bool {
+    fn server_knows_grant(&self, token: u64) -> bool {
         let server = self.server.lock().expect("a thread that panics fails the whole schedule");
         server.holders.iter().any(|holder| (holder.0, holder.3) == (0, token)) || server.forced.contains(&(0, token))
     }
@@ -128,18 +128,18 @@ async fn use_lock(bench: &Bench, mode: Mode) {
     let Ok(local) = locks.table.local("l") else { panic!("it is a name") };
     let yields_max = if thread_rng().gen_range(0..3) == 0 { thread_rng().gen_range(0..6) } else { usize::MAX };
     let result = {
-        let waiting = std::pin::pin!(one_or_all(locks, &local, mode));
+        let waiting = std::pin::pin!(acquire_alone_or_as_set(locks, &local, mode));
         if yields_max == usize::MAX {
             waiting.await
         } else {
-            match select(waiting, std::pin::pin!(yields(yields_max))).await {
+            match select(waiting, std::pin::pin!(yield_times(yields_max))).await {
                 Either::Left((result, _)) => result,
                 Either::Right(_) => return,
             }
         }
     };
     let Ok(guard) = result else { return };
-    let held = bench.holds(guard.token().0);
+    let held = bench.server_knows_grant(guard.token().0);
     let id = bench.oracle.begin(&guard, held);
     let Some(guard) = change_mode(bench, guard, id, &local).await else { return };
     match thread_rng().gen_range(0..8) {
@@ -148,15 +148,15 @@ async fn use_lock(bench: &Bench, mode: Mode) {
             guard.lost().await;
             assert!(!guard.is_valid());
         }
-        pause => yields(pause).await,
+        pause => yield_times(pause).await,
     }
-    bench.oracle.check_dead(&guard);
+    bench.oracle.assert_invalid_after_term(&guard);
     bench.oracle.end(id);
     drop(guard);
 }
 
 /// Acquires the lock alone or as a set of one.
-async fn one_or_all(locks: &Locks, local: &Arc<LocalLock>, mode: Mode) -> Result<LockGuard, AcquireError> {
+async fn acquire_alone_or_as_set(locks: &Locks, local: &Arc<LocalLock>, mode: Mode) -> Result<LockGuard, AcquireError> {
     let modes = [CacheMode::Explicit, CacheMode::Explicit, CacheMode::Hot, CacheMode::Never];
     let cache_mode = modes[thread_rng().gen_range(0..modes.len())];
     if thread_rng().gen_range(0..3) > 0 {
@@ -172,7 +172,7 @@ async fn change_mode(bench: &Bench, mut guard: LockGuard, id: u64, local: &Local
         return Some(guard);
     }
     if guard.mode() == Mode::Exclusive {
-        bench.oracle.lower(id);
+        bench.oracle.begin_downgrade(id);
         guard.downgrade();
         return Some(guard);
     }
@@ -181,12 +181,12 @@ async fn change_mode(bench: &Bench, mut guard: LockGuard, id: u64, local: &Local
         if is_patient {
             std::future::pending::<()>().await;
         }
-        yields(2).await;
+        yield_times(2).await;
     };
     let upgrading = std::pin::pin!(guard.upgrade());
     match select(upgrading, std::pin::pin!(give_up)).await {
         Either::Left((Ok(guard) | Err(UpgradeError::NotAlone(guard)), _)) => {
-            bench.oracle.change(id, &guard, local);
+            bench.oracle.replace_guard(id, &guard, local);
             Some(guard)
         }
         Either::Left((Err(UpgradeError::Ended(_)), _)) | Either::Right(_) => {
@@ -196,14 +196,14 @@ async fn change_mode(bench: &Bench, mut guard: LockGuard, id: u64, local: &Local
     }
 }
 
-pub(super) async fn yields(count: usize) {
+pub(super) async fn yield_times(count: usize) {
     for _ in 0..count {
         yield_now().await;
     }
 }
 
 /// The releaser without timers: it runs one hook at a time, and no hook fails.
-pub(super) fn release(bench: &Arc<Bench>, work: Work) {
+pub(super) fn run_releaser(bench: &Arc<Bench>, work: Work) {
     let mut queue = work.into_queue();
     block_on(async {
         loop {
@@ -226,9 +226,9 @@ pub(super) fn release(bench: &Arc<Bench>, work: Work) {
             if !flush.is_moot() {
                 bench.oracle.begin_flush(flush.token, flush.to, &flush.local);
                 if bench.hooks_hang.load(Ordering::SeqCst) {
-                    flush.moot().await;
+                    flush.until_obsolete().await;
                 } else {
-                    yields(2).await;
+                    yield_times(2).await;
                 }
                 bench.oracle.end_flush();
             }

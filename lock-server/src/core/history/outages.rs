@@ -19,10 +19,10 @@ use super::{Moment, ObservedRole};
 const OUTAGE_MIN_MS: u64 = 1000;
 /// How long after a pause a member's role may be out of date. A primary notices the loss of its majority in half this
 /// time.
-const DOUBT_MS: i64 = 1000;
+const STALE_ROLE_MS: i64 = 1000;
 /// Share of its lease that `lockctl run` is sure to survive, before subtracting its kill margin. A library survives
 /// 65%.
-const SURVIVED_PERCENT: u64 = 45;
+const SURVIVABLE_LEASE_PERCENT: u64 = 45;
 /// The kill margin of `lockctl run`, plus the time for which a primary without a majority still appears active.
 const MARGIN_MS: u64 = 250 + 500;
 
@@ -103,7 +103,7 @@ impl OutageDetector {
         let now = Sample { at, progress };
         let previous_ms = self.sampled_ms.replace(at.monotonic_ms);
         if previous_ms.is_some_and(|previous_ms| at.monotonic_ms.abs_diff(previous_ms) >= OUTAGE_MIN_MS) {
-            self.doubt_until_ms = Some(at.monotonic_ms + DOUBT_MS);
+            self.doubt_until_ms = Some(at.monotonic_ms + STALE_ROLE_MS);
             self.resumed = None;
         }
         if role == ObservedRole::Behind {
@@ -153,7 +153,7 @@ fn impact(duration_ms: u64, shortest_lease_ms: Option<u64>) -> Impact {
     let Some(lease_ms) = shortest_lease_ms else { return Impact::NoSessions };
     if duration_ms > lease_ms {
         Impact::LeaseExceeded
-    } else if duration_ms + MARGIN_MS > lease_ms * SURVIVED_PERCENT / 100 {
+    } else if duration_ms + MARGIN_MS > lease_ms * SURVIVABLE_LEASE_PERCENT / 100 {
         Impact::LeaseAtRisk
     } else {
         Impact::Harmless
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_that_stays_after_a_pause_reports_the_leases_from_before_it() {
+    fn a_member_that_is_still_primary_after_a_pause_reports_the_leases_from_before_it() {
         let mut member = Member::new(Primary, true);
         member.pause(19_900);
         member.progress.shortest_lease_ms = None;
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_that_outwaits_its_silent_backups_reports_that_time_together_with_its_own_pause() {
+    fn a_primary_reports_its_own_pause_and_its_wait_for_silent_backups_as_one_outage() {
         for paused_ms in [0, 1_500, 2_500] {
             let mut member = Member::new(Primary, true);
             member.pause(paused_ms);
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failover_a_step_of_the_clock_and_the_absence_of_one_member_are_no_outages() {
+    fn a_failover_a_clock_jump_or_one_absent_member_is_not_an_outage() {
         let events: [fn(&mut Member); 5] = [
             |member| member.run(Behind, 600),
             |member| member.now.real_ms += 3_600_000,
@@ -285,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_in_which_the_other_members_served_does_not_count() {
+    fn time_during_which_other_members_were_serving_is_not_an_outage() {
         for (served_ms, outages) in [(60_000, &[][..]), (55_000, &[(65_000, 70_000)])] {
             let mut member = Member::new(Backup, true);
             member.restart(60_000);

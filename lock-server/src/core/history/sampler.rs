@@ -126,7 +126,7 @@ impl Sampler {
             Some(previous) if previous.at_ms >= previous.settled_ms => {
                 // The ops after `previous.op` get the time `now_ms`.
                 self.clock.advance(previous.op, now, now_ms);
-                let uses = uses.into_iter().filter_map(|ended| self.timed(ended, now_ms)).collect();
+                let uses = uses.into_iter().filter_map(|ended| self.with_timestamps(ended, now_ms)).collect();
                 let segments = if now.op > previous.op { Some(self.clock.segments.clone()) } else { None };
                 Some(Batch { start_ms: previous.at_ms, end_ms: now_ms, uses, dropped, segments })
             }
@@ -152,7 +152,7 @@ impl Sampler {
     }
 
     /// Fills in the timestamps. Returns `None` for a use that is too short to record.
-    fn timed(&self, mut one: Use, end_ms: u64) -> Option<Use> {
+    fn with_timestamps(&self, mut one: Use, end_ms: u64) -> Option<Use> {
         let (start_ms, is_estimated) = self.clock.time_of(one.start)?;
         let record = &mut one.record;
         record.start_ms = start_ms.min(end_ms);
@@ -177,6 +177,6 @@ impl Sampler {
             self.clock.time_of(start).is_some_and(|(start_ms, _)| selection.wants(kind, start_ms, end_ms))
         };
         let (uses, next) = machine.ongoing_uses(query, after, &wants);
-        (uses.into_iter().filter_map(|one| self.timed(one, end_ms)).collect(), next)
+        (uses.into_iter().filter_map(|one| self.with_timestamps(one, end_ms)).collect(), next)
     }
 }

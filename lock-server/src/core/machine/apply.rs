@@ -18,7 +18,7 @@ use super::owners::quota_reached;
 use super::permits::PermitStatistics;
 use super::semaphores::Semaphores;
 use super::sessions::Sessions;
-use super::snapshot::Walk;
+use super::snapshot::SnapshotCursor;
 use super::statistics::Statistics;
 use super::table::{OpContext, Table};
 use super::time::ServiceTime;
@@ -54,7 +54,7 @@ pub struct Machine {
     /// Not part of the replicated state.
     pub(super) effects: Effects,
     /// Progress of the incremental snapshot being written, if any.
-    pub(super) walk: Option<Walk>,
+    pub(super) walk: Option<SnapshotCursor>,
     /// Not part of the replicated state.
     pub(super) statistics: Statistics,
     /// Not part of the replicated state.
@@ -212,11 +212,11 @@ impl Machine {
         }
 
         if let Some(most) = quota
-            && !self.has_place(self.sessions.owners.of(owner).sessions, most, &options)
+            && !self.has_room_for_session(self.sessions.owners.of(owner).sessions, most, &options)
         {
             return Reply::Refused(quota_reached("sessions", most, owner));
         }
-        if !self.has_place(self.session_count() as u64, self.limits.sessions, &options) {
+        if !self.has_room_for_session(self.session_count() as u64, self.limits.sessions, &options) {
             return Reply::Busy(format!("{AT_MOST}{} sessions", self.limits.sessions));
         }
 
@@ -228,7 +228,7 @@ impl Machine {
     /// Whether one more session may be opened. The limit counts dead sessions awaiting recovery, which could lock out
     /// the very clients that would recover them. A client may therefore exceed the limit, up to twice its value, to
     /// recover a group that has no live member.
-    fn has_place(&self, count: u64, limit: u64, options: &SessionOptions) -> bool {
+    fn has_room_for_session(&self, count: u64, limit: u64, options: &SessionOptions) -> bool {
         let is_awaited = || options.recovery.as_ref().is_some_and(|group| self.sessions.is_awaited(&group.name));
         count < limit || (count < limit.saturating_mul(2) && is_awaited())
     }
@@ -244,7 +244,7 @@ impl Machine {
         let unclaimed = &mut self.permit_statistics.unclaimed_tickets;
         let (expired, forced) = self.sessions.expire(self.applied, self.time, &mut self.statistics, unclaimed);
         self.free_forced(forced);
-        self.on_recovery_time();
+        self.queue_due_recoveries();
 
         let mut gone = Vec::new();
         let mut forced = BTreeSet::new();
@@ -306,7 +306,7 @@ impl StateMachine for Machine {
     }
 
     fn next_snapshot_part(&mut self, budget_bytes: usize) -> SnapshotPart {
-        self.walk_on(Vec::new(), budget_bytes)
+        self.continue_walk(Vec::new(), budget_bytes)
     }
 
     fn abandon_snapshot(&mut self) {

@@ -110,7 +110,7 @@ impl OpContext<'_> {
         });
     }
 
-    pub(super) fn report_left(&mut self, name: &LockName, session: SessionId) {
+    pub(super) fn report_wait_ended(&mut self, name: &LockName, session: SessionId) {
         self.report_change(name, |_| LockChange::Left { session });
     }
 }

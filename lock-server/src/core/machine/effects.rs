@@ -130,7 +130,7 @@ impl Effects {
     /// made by this op.
     ///
     /// The *demand* is what the queue needs from all holders: nothing, a downgrade or a release.
-    pub(super) fn follow(&mut self, name: &LockName, lock: &FullLock, before: LockBefore, granted: &[Grant]) {
+    pub(super) fn update_revokes(&mut self, name: &LockName, lock: &FullLock, before: LockBefore, granted: &[Grant]) {
         let demand = lock.demand();
         let was_widely_held = before.holders > FEW_HOLDERS;
         let is_widely_held = lock.holders.len() > FEW_HOLDERS;
@@ -143,7 +143,7 @@ impl Effects {
                 }
             }
             // All its grants are shared, so a demand to downgrade does not affect them.
-            self.follow_widely_held(name, lock.holders.len(), demand == Demand::Release, granted);
+            self.update_widely_held_revokes(name, lock.holders.len(), demand == Demand::Release, granted);
             return;
         }
 
@@ -153,7 +153,7 @@ impl Effects {
             // The entries of the earlier holders are still correct. A new holder counts as told, because its grant says
             // that others are waiting.
             for grant in granted {
-                self.follow_holder(name, lock, grant, true);
+                self.update_holder_revoke(name, lock, grant, true);
             }
             return;
         }
@@ -164,13 +164,13 @@ impl Effects {
         let were_all_told = was_widely_held && before.demand == Demand::Release;
         for grant in lock.holders.values() {
             let is_told = were_all_told || granted.iter().any(|new| new.session == grant.session);
-            self.follow_holder(name, lock, grant, is_told);
+            self.update_holder_revoke(name, lock, grant, is_told);
         }
     }
 
     /// Adds or removes the revoke for one grant. `is_told` says whether its holder already knows that others are
     /// waiting.
-    fn follow_holder(&mut self, name: &LockName, lock: &FullLock, grant: &Grant, is_told: bool) {
+    fn update_holder_revoke(&mut self, name: &LockName, lock: &FullLock, grant: &Grant, is_told: bool) {
         match lock.demand().target(grant.mode()) {
             Some(target) => {
                 let token = grant.token();
@@ -180,8 +180,8 @@ impl Effects {
         }
     }
 
-    /// Like [`Effects::follow`], for a widely held lock. `is_wanted` says whether it has an exclusive waiter.
-    fn follow_widely_held(&mut self, name: &LockName, holders: usize, is_wanted: bool, granted: &[Grant]) {
+    /// Like [`Effects::update_revokes`], for a widely held lock. `is_wanted` says whether it has an exclusive waiter.
+    fn update_widely_held_revokes(&mut self, name: &LockName, holders: usize, is_wanted: bool, granted: &[Grant]) {
         if !is_wanted {
             self.widely_held.remove(name);
             return;

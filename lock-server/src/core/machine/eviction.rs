@@ -67,7 +67,7 @@ impl Machine {
 
         // The session keeps what it holds, but leaves its queues, where it would only delay others.
         let lease_left_ms = ServiceTime(entry.deadline_us).ms_since(self.time.0);
-        let more = self.end_some_waits(session);
+        let more = self.cancel_wait_batch(session);
         Reply::Evicted { answer: Evicted::Ending { lease_left_ms }, more }
     }
 
@@ -78,7 +78,7 @@ impl Machine {
 
     /// Cancels up to [`SWEEP_MAX_STEPS`] of the session's waits, to bound the work of one op. Returns whether it may
     /// have more.
-    fn end_some_waits(&mut self, session: SessionId) -> bool {
+    fn cancel_wait_batch(&mut self, session: SessionId) -> bool {
         // Cancel the latest first, so that removing an earlier wait does not grant this session a permit.
         let permits = self.semaphores.of_session(session).into_iter().flat_map(|owned| owned.by_acquire.values().rev());
         let waiting = permits.filter_map(|token| self.semaphores.permits.get(token));
@@ -103,7 +103,7 @@ impl Machine {
         if !self.is_served(session) {
             return Outcome::SessionGone;
         }
-        match (self.below_floor(session, request), &request.command) {
+        match (self.answer_below_floor(session, request), &request.command) {
             (Outcome::Queued, Command::AcquirePermit { name, .. }) => {
                 self.release_permit(session, name, request.number)
             }

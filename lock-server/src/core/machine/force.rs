@@ -37,9 +37,9 @@ pub const FORCED_MAX: usize = lock_protocol::NOTICES_MAX / 2;
 
 /// Reasons why a forced release without `--without-recovery` does not free a dead session's lock. Like all text in
 /// replies, they must stay the same across versions; see `requests.rs`.
-pub(super) const WAITS_FOR_RECOVERY: &str =
+pub(super) const AWAITING_RECOVERY_REASON: &str =
     "its holder is dead and not recovered: let a session of its group do that, or say --without-recovery";
-pub(super) const WAITS_FOR_DELAY: &str =
+pub(super) const AWAITING_DELAY_REASON: &str =
     "its holder is dead, and its lock delay is not over: wait for the end of it, or say --without-recovery";
 
 /// A grant that an operator has forcibly released, and whose holder has not confirmed that yet.
@@ -109,7 +109,7 @@ impl Machine {
         // A dead holder may have left unfinished work. Only `on_force_retained` overrides that protection.
         if let Some(session) = self.retaining_session(name, token) {
             let is_unrecovered = self.sessions.get(session).is_some_and(|entry| entry.recovery().is_some());
-            let reason = if is_unrecovered { WAITS_FOR_RECOVERY } else { WAITS_FOR_DELAY };
+            let reason = if is_unrecovered { AWAITING_RECOVERY_REASON } else { AWAITING_DELAY_REASON };
             return Reply::Refused(reason.into());
         }
 
@@ -154,7 +154,7 @@ impl Machine {
             ));
         }
         for grant in not_yet_forced {
-            self.end_by_force(name, grant);
+            self.force_end_grant(name, grant);
         }
 
         let mut ended = Vec::new();
@@ -205,10 +205,10 @@ impl Machine {
     }
 
     /// Marks a grant as forced and notifies its holder. The grant stays in the table, where it blocks the lock.
-    fn end_by_force(&mut self, name: &LockName, grant: &Grant) {
+    fn force_end_grant(&mut self, name: &LockName, grant: &Grant) {
         let session = grant.session;
         let token = grant.token();
-        let blocked_until_us = self.sessions.live(session).map(|entry| self.time.opened_until(entry.lease));
+        let blocked_until_us = self.sessions.live(session).map(|entry| self.time.expiry_after_open(entry.lease));
         let forced = Forced { token, mode: grant.mode(), acquire: grant.acquire, blocked_until_us };
         self.statistics.forced += 1;
         self.effects.history.force(Resource::Lock(name.clone()), session, token, token.0);

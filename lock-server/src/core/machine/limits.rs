@@ -32,7 +32,7 @@ const _: () =
 /// Size of a session's request window when all entries are in use. Clients must still be able to release locks, and the
 /// outcomes of those requests are remembered. With 100,000 sessions, that is at most 6.4 million outcomes of about 60
 /// bytes each.
-pub(super) const WINDOW_WITHOUT_ROOM: u64 = 64;
+pub(super) const WINDOW_WHEN_FULL: u64 = 64;
 
 /// Limits on the size of the replicated state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,7 +80,7 @@ fn entries_max() -> u64 {
 }
 
 /// Entries needed to acquire one lock: those for a place in the queue, or one for a held lock.
-pub(super) fn entries_of_acquire(must_queue: bool) -> u64 {
+pub(super) fn acquire_cost(must_queue: bool) -> u64 {
     if must_queue { PLACE_ENTRIES } else { 1 }
 }
 

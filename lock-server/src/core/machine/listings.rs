@@ -21,18 +21,18 @@ const PAGE_BYTES: usize = 128 << 10;
 const ENTRY_BYTES: usize = 60;
 /// Maximum number of locks and semaphores examined for one page of waits, which takes less than a millisecond. The
 /// limit is small in tests, because their machines have few locks.
-const LOOKED_AT_MAX: usize = if cfg!(test) { 3 } else { 32_768 };
+const SCANNED_MAX: usize = if cfg!(test) { 3 } else { 32_768 };
 /// Maximum number of entries per page. Small in tests, for the same reason.
 const ENTRIES_MAX: usize = if cfg!(test) { 4 } else { PAGE_MAX_ENTRIES };
 
 /// How much of a page is used.
 #[derive(Default)]
-struct Filled {
+struct PageUsage {
     entries: usize,
     bytes: usize,
 }
 
-impl Filled {
+impl PageUsage {
     /// Counts an entry with these strings. Returns whether the page is full.
     fn add(&mut self, texts: [&str; 3]) -> bool {
         self.entries += 1;
@@ -44,7 +44,7 @@ impl Filled {
 /// The first entries, and whether there are more.
 pub(super) fn page<T>(mut entries: impl Iterator<Item = T>, texts: fn(&T) -> [&str; 3]) -> (Vec<T>, bool) {
     let mut page = Vec::new();
-    let mut filled = Filled::default();
+    let mut filled = PageUsage::default();
     while let Some(entry) = entries.next() {
         let is_full = filled.add(texts(&entry));
         page.push(entry);
@@ -59,12 +59,12 @@ pub(super) fn page<T>(mut entries: impl Iterator<Item = T>, texts: fn(&T) -> [&s
 #[derive(Default)]
 struct Waits {
     queues: Vec<WaitQueue>,
-    filled: Filled,
+    filled: PageUsage,
     looked_at: usize,
 }
 
 /// The part of a lock or semaphore that earlier pages have not listed. Its holders come before its waiters.
-struct Rest {
+struct Unlisted {
     /// First sort key of the holders. `None` if all holders are listed.
     holders_from: Option<Bound<u64>>,
     /// First sort key of the waiters.
@@ -72,11 +72,11 @@ struct Rest {
 }
 
 /// What is left of this lock or semaphore if the previous page ended at `after`.
-fn rest_of(name: &LockName, after: Option<&WaitsPosition>) -> Rest {
+fn unlisted_part(name: &LockName, after: Option<&WaitsPosition>) -> Unlisted {
     match after.filter(|after| after.resource.name() == name) {
-        None => Rest { holders_from: Some(Unbounded), waiters_from: Unbounded },
-        Some(after) if after.is_waiter => Rest { holders_from: None, waiters_from: Excluded(after.key) },
-        Some(after) => Rest { holders_from: Some(Excluded(after.key)), waiters_from: Unbounded },
+        None => Unlisted { holders_from: Some(Unbounded), waiters_from: Unbounded },
+        Some(after) if after.is_waiter => Unlisted { holders_from: None, waiters_from: Excluded(after.key) },
+        Some(after) => Unlisted { holders_from: Some(Excluded(after.key)), waiters_from: Unbounded },
     }
 }
 
@@ -115,9 +115,9 @@ impl Waits {
     }
 
     /// Counts a lock or semaphore as done. Breaks if the page has examined enough of them.
-    fn pass(&mut self, resource: impl FnOnce() -> Resource) -> ControlFlow<WaitsPosition> {
+    fn count_scanned(&mut self, resource: impl FnOnce() -> Resource) -> ControlFlow<WaitsPosition> {
         self.looked_at += 1;
-        if self.looked_at < LOOKED_AT_MAX {
+        if self.looked_at < SCANNED_MAX {
             return ControlFlow::Continue(());
         }
         // This position is past all waiters, so the next page does not list this resource again.
@@ -227,7 +227,7 @@ impl Machine {
     /// A new session has up to one tick cap more than its lease left, which would only confuse users.
     fn lease_left_ms(&self, session: SessionId) -> Option<u64> {
         let session = self.sessions.live(session)?;
-        Some(ServiceTime(session.deadline_us.min(self.time.renewed_until(session.lease))).ms_since(self.time.0))
+        Some(ServiceTime(session.deadline_us.min(self.time.expiry_after_renewal(session.lease))).ms_since(self.time.0))
     }
 
     /// Fills a page with the locks, and then the semaphores, that have this prefix and a waiter. `after` is where the
@@ -256,9 +256,9 @@ impl Machine {
             if let Lock::Full(lock) = lock
                 && !lock.queue.is_empty()
             {
-                self.add_lock(name, lock, rest_of(name, after), waits)?;
+                self.add_lock(name, lock, unlisted_part(name, after), waits)?;
             }
-            waits.pass(|| Resource::Lock(name.clone()))?;
+            waits.count_scanned(|| Resource::Lock(name.clone()))?;
         }
         ControlFlow::Continue(())
     }
@@ -272,14 +272,20 @@ impl Machine {
     ) -> ControlFlow<WaitsPosition> {
         for (name, semaphore) in self.semaphores_from(prefix, after.map(|after| after.resource.name())) {
             if !semaphore.waiters.is_empty() {
-                self.add_semaphore(name, semaphore, rest_of(name, after), waits)?;
+                self.add_semaphore(name, semaphore, unlisted_part(name, after), waits)?;
             }
-            waits.pass(|| Resource::Semaphore(name.clone()))?;
+            waits.count_scanned(|| Resource::Semaphore(name.clone()))?;
         }
         ControlFlow::Continue(())
     }
 
-    fn add_lock(&self, name: &LockName, lock: &FullLock, rest: Rest, waits: &mut Waits) -> ControlFlow<WaitsPosition> {
+    fn add_lock(
+        &self,
+        name: &LockName,
+        lock: &FullLock,
+        rest: Unlisted,
+        waits: &mut Waits,
+    ) -> ControlFlow<WaitsPosition> {
         let holders =
             rest.holders_from.into_iter().flat_map(|start| lock.holders.range((start.map(SessionId), Unbounded)));
         let holders = holders.map(|(&session, grant)| {
@@ -298,7 +304,7 @@ impl Machine {
         &self,
         name: &LockName,
         semaphore: &Semaphore,
-        rest: Rest,
+        rest: Unlisted,
         waits: &mut Waits,
     ) -> ControlFlow<WaitsPosition> {
         let party = |token: &FencingToken| {

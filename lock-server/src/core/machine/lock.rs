@@ -95,7 +95,7 @@ pub(super) enum Demand {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct LockBefore {
     pub(super) demand: Demand,
-    /// See [`FullLock::open_to`].
+    /// See [`FullLock::shared_unblocked_up_to`].
     pub(super) open_to: u64,
     pub(super) holders: usize,
 }
@@ -161,7 +161,7 @@ impl Lock {
 
     pub(super) fn before_change(&self) -> LockBefore {
         match self {
-            // Without waiters, the value of `open_to` does not matter.
+            // Without waiters, the value of `shared_unblocked_up_to` does not matter.
             Lock::Simple(_) => LockBefore { demand: Demand::Nothing, open_to: 0, holders: 1 },
             Lock::Full(full) => full.before_change(),
         }
@@ -197,7 +197,7 @@ impl Lock {
 
     /// Converts back to the short form if that can represent the lock.
     pub(super) fn compact(&mut self) {
-        debug_assert!(self.is_sound(), "{self:?}");
+        debug_assert!(self.is_consistent(), "{self:?}");
         let Lock::Full(full) = self else { return };
         if full.holders.len() != 1 || !full.queue.is_empty() || !full.values.is_empty() {
             return;
@@ -213,7 +213,7 @@ impl Lock {
 
     /// Whether an exclusive holder is alone, and each value has a holder. Only the first and the last
     /// holder are checked, so that this takes constant time.
-    fn is_sound(&self) -> bool {
+    fn is_consistent(&self) -> bool {
         let Lock::Full(full) = self else { return true };
         let mut ends = full.holders.values().next().into_iter().chain(full.holders.values().next_back());
         (full.holders.len() == 1 || ends.all(|grant| grant.mode() == Mode::Shared))
@@ -234,20 +234,20 @@ impl FullLock {
     }
 
     pub(super) fn before_change(&self) -> LockBefore {
-        LockBefore { demand: self.demand(), open_to: self.open_to(), holders: self.holders.len() }
+        LockBefore { demand: self.demand(), open_to: self.shared_unblocked_up_to(), holders: self.holders.len() }
     }
 
     /// The place in the queue up to which this lock does not block shared waiters. 0 if it blocks
     /// all of them.
-    fn open_to(&self) -> u64 {
+    fn shared_unblocked_up_to(&self) -> u64 {
         if self.admits(Mode::Shared) { self.queue.first_exclusive().unwrap_or(u64::MAX) } else { 0 }
     }
 
     /// The lock sets that this lock blocked before a change and no longer blocks. A shared set that it did not block
     /// before must be waiting for another lock, and is left out because there may be thousands of those. An exclusive
     /// set is only unblocked at the head of the queue.
-    pub(super) fn freed_sets(&self, before: LockBefore) -> impl Iterator<Item = u64> {
-        let shared_sets = self.queue.sets(before.open_to..self.open_to());
+    pub(super) fn unblocked_sets(&self, before: LockBefore) -> impl Iterator<Item = u64> {
+        let shared_sets = self.queue.sets(before.open_to..self.shared_unblocked_up_to());
         let exclusive_set = match self.queue.head() {
             Some((place, head)) if head.is_set && head.mode == Mode::Exclusive && self.holders.is_empty() => {
                 Some(place)

@@ -110,10 +110,10 @@ impl Machine {
 
     /// Total cost of all marks, in lock entries.
     pub(super) fn entries_of_marks(&self) -> u64 {
-        self.entries_of_a_mark() * self.mark_count() as u64
+        self.entries_per_mark() * self.mark_count() as u64
     }
 
-    fn entries_of_a_mark(&self) -> u64 {
+    fn entries_per_mark(&self) -> u64 {
         if self.has_teams_enabled { 0 } else { MARK_ENTRIES }
     }
 
@@ -195,7 +195,7 @@ impl Machine {
 
     /// Answers an attempt for a job that has no mark yet, the only case that needs room for another mark.
     fn set_first_mark(&mut self, run: BeginRun, owner: &str, quota: Option<u64>) -> Marked {
-        if let Some(limit) = self.no_room_for_mark(owner, quota) {
+        if let Some(limit) = self.exceeded_mark_limit(owner, quota) {
             return Marked::LimitReached { limit };
         }
         if !run.mark.only_check {
@@ -215,7 +215,7 @@ impl Machine {
     }
 
     /// The limit that a mark with a new name would exceed.
-    fn no_room_for_mark(&self, owner: &str, quota: Option<u64>) -> Option<String> {
+    fn exceeded_mark_limit(&self, owner: &str, quota: Option<u64>) -> Option<String> {
         let limits = &self.limits;
         // Until the cluster has enabled quotas, marks count as lock entries and have no limit of their own.
         if !self.has_teams_enabled {
@@ -235,7 +235,7 @@ impl Machine {
 
     /// Service time from which a period marked now no longer needs a mark, in µs.
     fn expiry_us(&self, period: Period) -> u64 {
-        self.time.renewed_until(period.length() + MARK_GRACE)
+        self.time.expiry_after_renewal(period.length() + MARK_GRACE)
     }
 
     /// Replaces the job's mark with that of a new run. It is kept at least until the service time `kept_until_us`.
@@ -269,7 +269,7 @@ impl Machine {
             None => self.expiry_us(period).max(kept_until_us),
         };
 
-        self.sessions.entries.add(self.entries_of_a_mark());
+        self.sessions.entries.add(self.entries_per_mark());
         self.sessions.owners.change(&owner, |used| used.marks += 1);
         // With `marks_on_success`, `on_end_run` counts the mark when the run has succeeded.
         self.permit_statistics.marked += u64::from(!marks_on_success);
@@ -318,7 +318,7 @@ impl Machine {
 
     fn remove_mark(&mut self, name: &LockName) -> Option<StoredMark> {
         let stored = self.marks.remove(name)?;
-        self.sessions.entries.subtract(self.entries_of_a_mark());
+        self.sessions.entries.subtract(self.entries_per_mark());
         self.sessions.owners.change(&stored.run.owner, |used| used.marks -= 1);
         Some(stored)
     }

@@ -438,7 +438,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_logged_op_never_change() {
+    fn logged_op_encoding_is_stable() {
         let bytes = [1, 1, 7, 4, 5, 2, 3, b'a', b'/', b'b', 0xac, 2, 1, 1];
         assert_eq!(release().encode(), bytes);
         assert_eq!(Op::decode(&bytes), Ok(release()));
@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_logged_open_with_options_never_change() {
+    fn logged_open_with_options_encoding_is_stable() {
         let open = Open { nonce: 1, lease_ms: 500, identity: ClientIdentity::default() };
         assert_eq!(Op::Open(open.clone()).encode(), [1, 0, 1, 0xf4, 3, 0, 0, 0]);
         let group = RecoveryGroup { name: GroupName::new("v").expect("a name"), required: true };
@@ -503,7 +503,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_cut_extended_or_of_another_format_do_not_decode() {
+    fn truncated_extended_or_wrong_format_bytes_do_not_decode() {
         let bytes = release().encode();
         for length in 0..bytes.len() {
             assert!(Op::decode(&bytes[..length]).is_err());
@@ -513,7 +513,7 @@ mod tests {
     }
 
     #[test]
-    fn the_numbers_of_ops_begin_again_in_the_second_format() {
+    fn op_variant_numbers_restart_in_the_second_format() {
         let last_of_first_format = Op::DeleteMarks { prefix: "p".into(), after: None };
         let ops: [(Op, &[u8]); 4] = [
             (last_of_first_format, &[1, 25, 1, b'p', 0]),

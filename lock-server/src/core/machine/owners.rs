@@ -14,7 +14,7 @@ use lock_protocol::phrases::QUOTA;
 use lock_protocol::{Amounts, Command, Outcome, SessionId};
 
 use super::Machine;
-use super::limits::{PERMIT_ENTRIES, entries_of_acquire};
+use super::limits::{PERMIT_ENTRIES, acquire_cost};
 
 /// A client identity. Empty if the op did not specify one.
 pub(super) type Owner = Arc<str>;
@@ -81,7 +81,7 @@ impl Machine {
     }
 
     /// The refusal for a session that needs more lock entries, or `None` if its owner has room for them.
-    pub(super) fn beyond_quota(&self, session: SessionId, more: u64, most: Option<u64>) -> Option<String> {
+    pub(super) fn check_entry_quota(&self, session: SessionId, more: u64, most: Option<u64>) -> Option<String> {
         let most = most?;
         let entry = self.sessions.get(session)?;
         // Sessions without an owner can belong to different clients.
@@ -91,25 +91,25 @@ impl Machine {
     }
 
     /// The refusal for an acquire that does not fit in a quota of `most` lock entries.
-    pub(super) fn refusal_by_quota(&self, session: SessionId, command: &Command, most: u64) -> Option<Outcome> {
+    pub(super) fn check_acquire_quota(&self, session: SessionId, command: &Command, most: u64) -> Option<Outcome> {
         let more = match command {
             // The session gets `AlreadyHeld`, which uses no entries.
             Command::Acquire { name, .. } if self.sessions.get(session)?.held.contains(name) => 0,
-            Command::Acquire { name, mode } => entries_of_acquire(self.table.must_queue(name, *mode)),
+            Command::Acquire { name, mode } => acquire_cost(self.table.must_queue(name, *mode)),
             Command::AcquireAll { set } => {
                 // A lock set that has to wait for one lock waits in the queues of all its locks (L19).
                 let must_queue = set.iter().any(|(name, mode)| self.table.must_queue(name, mode));
-                set.len() as u64 * entries_of_acquire(must_queue)
+                set.len() as u64 * acquire_cost(must_queue)
             }
             Command::AcquirePermit { .. } => PERMIT_ENTRIES,
             _ => 0,
         };
-        self.beyond_quota(session, more, Some(most)).map(|limit| Outcome::LimitReached { limit })
+        self.check_entry_quota(session, more, Some(most)).map(|limit| Outcome::LimitReached { limit })
     }
 
     /// Counts the lock entries and marks of a restored state, for the cluster and for each owner, since snapshots do
     /// not store these counts. Also builds the indexes of parked locks and reservations.
-    pub(super) fn count_use(&mut self) {
+    pub(super) fn recount_usage(&mut self) {
         // This sets the cluster's count from the held locks, the waits and the outcomes. The other steps add to it.
         self.sessions.count_entries(self.entries_of_marks());
 
@@ -150,7 +150,7 @@ impl Machine {
             self.sessions.add_parked(id, name);
         }
         for id in with_part {
-            self.sessions.add_part(id);
+            self.sessions.index_participant(id);
         }
     }
 }

@@ -35,7 +35,7 @@ use super::table::pass_on;
 use super::time::{ServiceTime, tick_cap_us};
 
 /// Precedes the sender's name in a parking session's name, as in "parked for 10m by shop".
-const BY: &str = " by ";
+const SENDER_SEPARATOR: &str = " by ";
 const ONLY_EXCLUSIVE: &str = "only a single exclusive lock can be transferred or claimed";
 const NO_GROUPS: &str = "a client of a recovery group cannot transfer or claim a lock";
 
@@ -77,12 +77,12 @@ impl Machine {
         }
         let Some(sender) = self.sessions.live(session) else { return Outcome::NotHeld };
         let Some(grant) = self.current_grant(session, name, token) else { return Outcome::NotHeld };
-        if let Some(refusal) = self.refusal_of_transfer(sender, grant, within_ms, quota) {
+        if let Some(refusal) = self.transfer_rejection(sender, grant, within_ms, quota) {
             return refusal;
         }
 
         // The parking session shows the sender in listings, and counts against the sender's quota.
-        let client = format!("parked for {}{BY}{}", duration_text(within_ms), sender.identity.client);
+        let client = format!("parked for {}{SENDER_SEPARATOR}{}", duration_text(within_ms), sender.identity.client);
         let identity = ClientIdentity { client, ..sender.identity.clone() };
         let open = Open { nonce: digest, lease_ms: within_ms, identity };
         let entry = Session { is_parking: true, ..Session::new(self.applied, self.time, open, sender.owner.clone()) };
@@ -94,13 +94,13 @@ impl Machine {
 
         // The sender can ask to wait for the lock again. If its quota has no room for that, the transfer succeeds
         // without the wait. The outcome is `Released` in both cases.
-        let may_requeue = requeue.is_some() && self.beyond_quota(session, PLACE_ENTRIES, quota).is_none();
+        let may_requeue = requeue.is_some() && self.check_entry_quota(session, PLACE_ENTRIES, quota).is_none();
         let requeue = if may_requeue { requeue } else { None };
         self.requeue(session, name, request.number, requeue)
     }
 
     /// The outcome with which the transfer of this grant is rejected, or `None` if the lock can be parked.
-    fn refusal_of_transfer(
+    fn transfer_rejection(
         &self,
         sender: &Session,
         grant: &Grant,
@@ -122,7 +122,7 @@ impl Machine {
             return Some(denied("a lock can be parked for 1 ms to 1 h"));
         }
 
-        if let Some(limit) = self.beyond_quota(grant.session, PARKING_ENTRIES, quota) {
+        if let Some(limit) = self.check_entry_quota(grant.session, PARKING_ENTRIES, quota) {
             return Some(Outcome::LimitReached { limit });
         }
         if !self.has_room_for(PARKING_ENTRIES) {
@@ -160,7 +160,7 @@ impl Machine {
             // The grant takes one lock entry and ending the parking session frees more, so the quota needs no check if
             // both sessions belong to the same identity. Sessions with an empty owner do not share a quota.
             let is_same_identity = claimer.owner == holder.owner && !claimer.owner.is_empty();
-            if !is_same_identity && let Some(limit) = self.beyond_quota(session, 1, quota) {
+            if !is_same_identity && let Some(limit) = self.check_entry_quota(session, 1, quota) {
                 return Outcome::LimitReached { limit };
             }
         }
@@ -213,7 +213,7 @@ impl Machine {
     /// The lock, if a claim could take it.
     pub(super) fn parked_lock(&self, name: &LockName) -> Option<ParkedLock> {
         let (grant, parking) = self.exclusive_holder(name).filter(|(_, holder)| holder.has_ticket())?;
-        let client = parking.identity.client.split_once(BY)?.1.to_owned();
+        let client = parking.identity.client.split_once(SENDER_SEPARATOR)?.1.to_owned();
         let sender = ClientIdentity { client, ..parking.identity.clone() };
         // The deadline includes one tick cap, which the sender did not ask for.
         let left_ms = ServiceTime(parking.deadline_us.saturating_sub(tick_cap_us(parking.lease))).ms_since(self.time.0);

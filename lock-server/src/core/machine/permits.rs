@@ -78,7 +78,7 @@ impl Machine {
         size: PermitSize,
         wait: bool,
     ) -> Outcome {
-        let slot = self.semaphores.slot_at_once(name, size);
+        let slot = self.semaphores.immediate_slot(name, size);
         if slot.is_none() && !wait {
             return Outcome::NoPermit;
         }
@@ -134,7 +134,7 @@ impl Machine {
     }
 
     /// The dead session's permit that the sweep removes next.
-    pub(super) fn next_swept_permit(&self, session: SessionId) -> Option<FencingToken> {
+    pub(super) fn next_permit_to_sweep(&self, session: SessionId) -> Option<FencingToken> {
         self.semaphores.of_session(session)?.by_acquire.values().next().copied()
     }
 
@@ -199,11 +199,11 @@ impl Machine {
             return reply;
         }
 
-        // The holder can rely on the permit for one more lease. `opened_until` returns the expiry of a lease that
+        // The holder can rely on the permit for one more lease. `expiry_after_open` returns the expiry of a lease that
         // begins with this op. A repeated call does not restart that wait.
         let until_us = match state {
             PermitState::Blocked { until_us, .. } => until_us,
-            _ => self.time.opened_until(lease),
+            _ => self.time.expiry_after_open(lease),
         };
         if !state.is_forced() {
             if self.semaphores.of_session(session).is_some_and(|owned| owned.forced.len() >= FORCED_PERMITS_MAX) {

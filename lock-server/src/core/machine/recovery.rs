@@ -37,12 +37,12 @@ use super::time::ServiceTime;
 pub(super) struct Recovery {
     /// The group's sessions up to this one have been tried in this round.
     pub(super) tried: SessionId,
-    pub(super) turn: Turn,
+    pub(super) turn: Assignee,
 }
 
 /// Which session must perform the recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Turn {
+pub(super) enum Assignee {
     /// No session. If live sessions have declined, the next round begins at this service time, in µs.
     Vacant { again_us: Option<u64> },
     /// This session. Unless it reports progress, it loses the recovery at this service time, in µs.
@@ -51,21 +51,21 @@ pub(super) enum Turn {
 
 impl Recovery {
     pub(super) fn new() -> Self {
-        Recovery { tried: SessionId(0), turn: Turn::Vacant { again_us: None } }
+        Recovery { tried: SessionId(0), turn: Assignee::Vacant { again_us: None } }
     }
 
     /// Service time at which the recovery is due to be reassigned, in µs.
     fn due_us(&self) -> Option<u64> {
         match self.turn {
-            Turn::Vacant { again_us } => again_us,
-            Turn::Assigned { until_us, .. } => Some(until_us),
+            Assignee::Vacant { again_us } => again_us,
+            Assignee::Assigned { until_us, .. } => Some(until_us),
         }
     }
 }
 
 /// Why a recovery has to be assigned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Cause {
+enum AssignmentCause {
     /// The recovery is new, the assigned session died or was silent, or the next round is beginning.
     Vacated,
     /// The assigned session has declined.
@@ -83,7 +83,7 @@ pub(super) struct Recoveries {
     /// Service times at which recoveries are reassigned, in µs.
     due: BTreeSet<(u64, SessionId)>,
     /// Recoveries that have to be assigned before the op ends.
-    pending: BTreeMap<SessionId, Cause>,
+    pending: BTreeMap<SessionId, AssignmentCause>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -98,7 +98,7 @@ impl Recoveries {
     pub(super) fn joined(&mut self, group: &GroupName, id: SessionId) {
         let group = self.groups.entry(group.clone()).or_default();
         group.live.insert(id);
-        self.pending.extend(group.vacant.iter().map(|&dead| (dead, Cause::Joined)));
+        self.pending.extend(group.vacant.iter().map(|&dead| (dead, AssignmentCause::Joined)));
     }
 
     /// Called when a session in the group dies. The recoveries that were assigned to it go to other sessions.
@@ -108,22 +108,22 @@ impl Recoveries {
         }
         self.drop_if_empty(group);
         let tasks = self.tasks.get(&id).into_iter().flatten();
-        self.pending.extend(tasks.map(|&dead| (dead, Cause::Vacated)));
+        self.pending.extend(tasks.map(|&dead| (dead, AssignmentCause::Vacated)));
     }
 
     /// Called when a session dies and must be recovered.
     pub(super) fn died(&mut self, dead: SessionId) {
-        self.pending.insert(dead, Cause::Vacated);
+        self.pending.insert(dead, AssignmentCause::Vacated);
     }
 
     /// Inserts a recovery into all indexes.
     pub(super) fn enter(&mut self, group: &GroupName, dead: SessionId, recovery: &Recovery) {
         self.due.extend(recovery.due_us().map(|due_us| (due_us, dead)));
         match recovery.turn {
-            Turn::Assigned { to, .. } => {
+            Assignee::Assigned { to, .. } => {
                 self.tasks.entry(to).or_default().insert(dead);
             }
-            Turn::Vacant { .. } => {
+            Assignee::Vacant { .. } => {
                 self.groups.entry(group.clone()).or_default().vacant.insert(dead);
             }
         }
@@ -134,7 +134,7 @@ impl Recoveries {
         if let Some(due_us) = recovery.due_us() {
             self.due.remove(&(due_us, dead));
         }
-        if let Turn::Assigned { to, .. } = recovery.turn
+        if let Assignee::Assigned { to, .. } = recovery.turn
             && let Some(tasks) = self.tasks.get_mut(&to)
         {
             tasks.remove(&dead);
@@ -160,13 +160,13 @@ impl Recoveries {
     }
 
     /// Whether the recovery is waiting for a live session even though the group has one.
-    pub(super) fn is_overlooked(&self, group: &GroupName, recovery: &Recovery) -> bool {
-        let is_vacant = matches!(recovery.turn, Turn::Vacant { again_us: None });
+    pub(super) fn is_needlessly_unassigned(&self, group: &GroupName, recovery: &Recovery) -> bool {
+        let is_vacant = matches!(recovery.turn, Assignee::Vacant { again_us: None });
         is_vacant && self.groups.get(group).is_some_and(|group| !group.live.is_empty())
     }
 
     /// Whether the group has dead sessions waiting for recovery, but no live session.
-    pub(super) fn awaits(&self, group: &GroupName) -> bool {
+    pub(super) fn needs_recoverer(&self, group: &GroupName) -> bool {
         self.groups.get(group).is_some_and(|group| group.live.is_empty() && !group.vacant.is_empty())
     }
 
@@ -190,11 +190,11 @@ impl Session {
 impl Sessions {
     /// The session to try next. `None` if there is no eligible session, or if all have been tried and it is not yet
     /// time for the next round.
-    fn next_recoverer(&self, group: &GroupName, tried: SessionId, cause: Cause) -> Option<SessionId> {
+    fn next_recoverer(&self, group: &GroupName, tried: SessionId, cause: AssignmentCause) -> Option<SessionId> {
         let live = &self.recoveries.groups.get(group)?.live;
         let untried = live.range((Bound::Excluded(tried), Bound::Unbounded));
         let next = untried.copied().find(|&session| self.is_eligible(session));
-        if next.is_some() || cause != Cause::Vacated {
+        if next.is_some() || cause != AssignmentCause::Vacated {
             return next;
         }
         // The next round begins immediately.
@@ -228,7 +228,7 @@ impl Machine {
         let Some((_, &recovery)) = self.sessions.get(dead).and_then(Session::recovery) else {
             return Reply::Recovery(RecoveryAnswer::NotAssigned);
         };
-        let Turn::Assigned { to, token, .. } = recovery.turn else {
+        let Assignee::Assigned { to, token, .. } = recovery.turn else {
             return Reply::Recovery(RecoveryAnswer::NotAssigned);
         };
         if report.session != to || report.token != token {
@@ -237,11 +237,11 @@ impl Machine {
 
         match report.step {
             RecoveryStep::Progress => {
-                let turn = Turn::Assigned { to, token, until_us: self.recovery_deadline_us() };
+                let turn = Assignee::Assigned { to, token, until_us: self.recovery_deadline_us() };
                 self.sessions.set_recovery(self.applied, dead, Some(Recovery { turn, ..recovery }));
             }
             RecoveryStep::Declined => {
-                self.sessions.recoveries.pending.insert(dead, Cause::Declined);
+                self.sessions.recoveries.pending.insert(dead, AssignmentCause::Declined);
             }
             RecoveryStep::Recovered => {
                 self.sessions.set_recovery(self.applied, dead, None);
@@ -254,16 +254,16 @@ impl Machine {
 
     /// Service time by which a session must report progress, in µs.
     fn recovery_deadline_us(&self) -> u64 {
-        self.time.renewed_until(RECOVERY_TIMEOUT)
+        self.time.expiry_after_renewal(RECOVERY_TIMEOUT)
     }
 
     /// Called when service time advances. Sessions that have been silent for too long lose their recoveries, and new
     /// rounds begin.
-    pub(super) fn on_recovery_time(&mut self) {
+    pub(super) fn queue_due_recoveries(&mut self) {
         let now = self.time;
         let recoveries = &mut self.sessions.recoveries;
         for (_, dead) in recoveries.due.iter().take_while(|(due_us, _)| *due_us <= now.0) {
-            recoveries.pending.entry(*dead).or_insert(Cause::Vacated);
+            recoveries.pending.entry(*dead).or_insert(AssignmentCause::Vacated);
         }
     }
 
@@ -274,7 +274,7 @@ impl Machine {
         }
     }
 
-    fn assign_one(&mut self, dead: SessionId, cause: Cause) {
+    fn assign_one(&mut self, dead: SessionId, cause: AssignmentCause) {
         let Some((group, recovery)) = self.sessions.get(dead).and_then(Session::recovery) else { return };
         let group = group.clone();
         let tried = recovery.tried;
@@ -283,16 +283,16 @@ impl Machine {
         let next = match self.sessions.next_recoverer(&group, tried, cause) {
             Some(to) => {
                 let token = RecoveryToken(self.applied);
-                Recovery { tried: to, turn: Turn::Assigned { to, token, until_us: again_us } }
+                Recovery { tried: to, turn: Assignee::Assigned { to, token, until_us: again_us } }
             }
             // All eligible sessions have been tried. The cause cannot be a new session, because that one would be next.
             None => {
                 let is_empty = recoveries.groups.get(&group).is_none_or(|group| group.live.is_empty());
-                Recovery { tried, turn: Turn::Vacant { again_us: (!is_empty).then_some(again_us) } }
+                Recovery { tried, turn: Assignee::Vacant { again_us: (!is_empty).then_some(again_us) } }
             }
         };
         self.sessions.set_recovery(self.applied, dead, Some(next));
-        if let Turn::Assigned { to, .. } = next.turn
+        if let Assignee::Assigned { to, .. } = next.turn
             && let Some(dead) = self.dead_session(dead)
         {
             self.effects.report(|| Effect::Recover { session: to, dead });
@@ -310,7 +310,7 @@ impl Machine {
     fn dead_session(&self, dead: SessionId) -> Option<DeadSession> {
         let session = self.sessions.get(dead)?;
         let (group, recovery) = session.recovery()?;
-        let Turn::Assigned { token, .. } = recovery.turn else { return None };
+        let Assignee::Assigned { token, .. } = recovery.turn else { return None };
         Some(DeadSession { session: dead, token, group: group.clone(), identity: session.identity.clone() })
     }
 
@@ -318,8 +318,8 @@ impl Machine {
     pub(super) fn recovering(&self, session: &Session) -> Option<PendingRecovery> {
         let (group, recovery) = session.recovery()?;
         let by = match recovery.turn {
-            Turn::Vacant { .. } => None,
-            Turn::Assigned { to, token, until_us } => {
+            Assignee::Vacant { .. } => None,
+            Assignee::Assigned { to, token, until_us } => {
                 let patience_ms = ServiceTime(until_us).ms_since(self.time.0);
                 Some(Recoverer { session: to, token, patience_ms })
             }

@@ -12,7 +12,7 @@ use lock_protocol::{
 };
 
 use super::Machine;
-use super::limits::{Limits, PLACE_ENTRIES, WINDOW_WITHOUT_ROOM, entries_of_acquire};
+use super::limits::{Limits, PLACE_ENTRIES, WINDOW_WHEN_FULL, acquire_cost};
 use super::lock::Grant;
 use super::table::{Acquired, Relation};
 use super::window::{Admission, Done};
@@ -27,7 +27,7 @@ impl Machine {
         quota: Option<u64>,
     ) -> Outcome {
         self.execute_once(session, floor, request, |machine, request| match quota {
-            Some(most) => machine.execute_within(session, request, most),
+            Some(most) => machine.execute_within_quota(session, request, most),
             None => machine.execute(session, request),
         })
     }
@@ -40,16 +40,16 @@ impl Machine {
         request: &Request,
         execute: impl FnOnce(&mut Self, &Request) -> Outcome,
     ) -> Outcome {
-        self.sessions.hear(self.applied, session, floor);
+        self.sessions.advance_request_floor(self.applied, session, floor);
         let window = self.window();
         let Some(entry) = self.sessions.live(session).filter(|entry| !entry.is_evicted && !entry.is_parking) else {
             return Outcome::SessionGone;
         };
         match entry.window.admit(request.number, window) {
-            Admission::BelowFloor => self.below_floor(session, request),
+            Admission::BelowFloor => self.answer_below_floor(session, request),
             Admission::BeyondWindow => limit_reached("request numbers above the session's floor", window),
-            Admission::Repeated(Done::CancelledAhead) => self.after_its_cancel(session, request, execute),
-            Admission::Repeated(done) => self.repeated(session, request, done),
+            Admission::Repeated(Done::CancelledAhead) => self.answer_already_cancelled(session, request, execute),
+            Admission::Repeated(done) => self.answer_duplicate(session, request, done),
             Admission::New => {
                 let outcome = execute(self, request);
                 self.record(session, request, &outcome);
@@ -60,15 +60,15 @@ impl Machine {
 
     /// Executes a request within a quota of `most` lock entries. A release is never rejected, but can lose its requeue
     /// (L37).
-    fn execute_within(&mut self, session: SessionId, request: &Request, most: u64) -> Outcome {
+    fn execute_within_quota(&mut self, session: SessionId, request: &Request, most: u64) -> Outcome {
         // A requeue replaces a grant's one entry with the entries for a place in the queue.
         if let Command::Release { name, token, requeue: Some(_) } = &request.command {
             let freed = u64::from(self.current_grant(session, name, *token).is_some());
-            if self.beyond_quota(session, PLACE_ENTRIES - freed, Some(most)).is_some() {
+            if self.check_entry_quota(session, PLACE_ENTRIES - freed, Some(most)).is_some() {
                 return self.release(session, name, *token, request.number, None);
             }
         }
-        self.refusal_by_quota(session, &request.command, most).unwrap_or_else(|| self.execute(session, request))
+        self.check_acquire_quota(session, &request.command, most).unwrap_or_else(|| self.execute(session, request))
     }
 
     fn execute(&mut self, session: SessionId, request: &Request) -> Outcome {
@@ -85,7 +85,7 @@ impl Machine {
             Command::ReleasePermit { name, acquire } => {
                 let window = self.window();
                 self.release_permit(session, name, *acquire);
-                self.cancel_ahead(session, *acquire, window)
+                self.cancel_in_advance(session, *acquire, window)
             }
         }
     }
@@ -106,11 +106,7 @@ impl Machine {
 
     /// The size of the request window that starts at a session's floor.
     fn window(&self) -> u64 {
-        if self.has_room_for(1) {
-            self.limits.request_window
-        } else {
-            self.limits.request_window.min(WINDOW_WITHOUT_ROOM)
-        }
+        if self.has_room_for(1) { self.limits.request_window } else { self.limits.request_window.min(WINDOW_WHEN_FULL) }
     }
 
     pub(super) fn has_room_for(&self, entries: u64) -> bool {
@@ -119,8 +115,8 @@ impl Machine {
 
     /// Answers a repeated request. The current outcome of an acquire or requeue comes from the lock's entry. To repeat
     /// a requeue, a waiting client can send an acquire with the release's request number.
-    fn repeated(&self, session: SessionId, request: &Request, done: Done) -> Outcome {
-        let place = self.place(session, request);
+    fn answer_duplicate(&self, session: SessionId, request: &Request, done: Done) -> Outcome {
+        let place = self.acquire_status(session, request);
         let is_acquire = matches!(request.command, Command::Acquire { .. });
         match done {
             Done::Outcome(outcome) => outcome,
@@ -135,10 +131,10 @@ impl Machine {
     /// Answers a request whose number is below the session's floor, without executing it. A queued acquire can be below
     /// the floor, because "queued" counts as its answer. If such an acquire is still waiting or holds the lock, the
     /// answer is its state in the lock's entry.
-    pub(super) fn below_floor(&self, session: SessionId, request: &Request) -> Outcome {
+    pub(super) fn answer_below_floor(&self, session: SessionId, request: &Request) -> Outcome {
         match request.command {
             Command::Acquire { .. } | Command::AcquireAll { .. } => {
-                self.place(session, request).map_or(Outcome::BelowFloor, Outcome::from)
+                self.acquire_status(session, request).map_or(Outcome::BelowFloor, Outcome::from)
             }
             Command::AcquirePermit { .. } => {
                 self.permit_outcome(session, request.number).unwrap_or(Outcome::BelowFloor)
@@ -149,11 +145,11 @@ impl Machine {
 
     /// The current outcome of an acquire, from the lock's entry: a place in the queue, or a grant. For a lock set, all
     /// locks must have the same outcome, because a partial set is useless.
-    fn place(&self, session: SessionId, request: &Request) -> Option<Requeued> {
+    fn acquire_status(&self, session: SessionId, request: &Request) -> Option<Requeued> {
         let mut names = request.command.names();
-        let mut combined = self.place_at(session, names.next()?, request.number)?;
+        let mut combined = self.acquire_status_for(session, names.next()?, request.number)?;
         for name in names {
-            combined = match (combined, self.place_at(session, name, request.number)?) {
+            combined = match (combined, self.acquire_status_for(session, name, request.number)?) {
                 (Requeued::Granted { token, others_waiting }, Requeued::Granted { others_waiting: here, .. }) => {
                     Requeued::Granted { token, others_waiting: others_waiting || here }
                 }
@@ -164,7 +160,7 @@ impl Machine {
         Some(combined)
     }
 
-    fn place_at(&self, session: SessionId, name: &LockName, number: RequestNumber) -> Option<Requeued> {
+    fn acquire_status_for(&self, session: SessionId, name: &LockName, number: RequestNumber) -> Option<Requeued> {
         match self.relation(session, name) {
             Relation::Waits { acquire } if acquire == number => Some(Requeued::Queued),
             Relation::Holds(grant) if grant.acquire == number && self.forced(session, name).is_none() => {
@@ -177,7 +173,7 @@ impl Machine {
 
     /// Answers a request that arrives after its own cancel (L12). An acquire or upgrade is not executed, and a release
     /// is executed without its requeue.
-    fn after_its_cancel(
+    fn answer_already_cancelled(
         &mut self,
         session: SessionId,
         request: &Request,
@@ -203,7 +199,7 @@ impl Machine {
         if let Some(forced) = self.forced(session, name) {
             return Outcome::AlreadyHeld { token: forced.token, mode: forced.mode };
         }
-        let refusal = self.no_room(session, name, mode);
+        let refusal = self.check_acquire_limits(session, name, mode);
         // In the common case, an acquire searches the table only once.
         let (table, mut context) = self.table_and_context();
         if refusal.is_none()
@@ -222,7 +218,7 @@ impl Machine {
     /// [`Command::AcquireAll`]). Any grants and places that the session still has are therefore unknown to the client,
     /// and are removed.
     fn acquire_all(&mut self, session: SessionId, set: &LockSet, number: RequestNumber) -> Outcome {
-        if let Some(refusal) = self.no_room_for_all(session, set) {
+        if let Some(refusal) = self.check_set_limits(session, set) {
             return refusal;
         }
         for (name, _) in set.iter() {
@@ -231,7 +227,7 @@ impl Machine {
         // Leave the queues first. Otherwise, a release could grant a lock to an earlier request of
         // this session.
         let (table, mut context) = self.table_and_context();
-        table.leave_all(&mut context, session, set);
+        table.leave_all_queues(&mut context, session, set);
         for (name, _) in set.iter() {
             if let Relation::Holds(_) = self.relation(session, name) {
                 self.release_lock(session, name);
@@ -242,7 +238,7 @@ impl Machine {
     }
 
     /// The refusal for a lock set that would exceed a limit if it had to wait, or `None` if there is room.
-    fn no_room_for_all(&self, session: SessionId, set: &LockSet) -> Option<Outcome> {
+    fn check_set_limits(&self, session: SessionId, set: &LockSet) -> Option<Outcome> {
         let entry = self.sessions.live(session)?;
         let limits = &self.limits;
         if !self.has_room_for(PLACE_ENTRIES * set.len() as u64) {
@@ -262,7 +258,7 @@ impl Machine {
     }
 
     /// The refusal for an acquire that would exceed a limit, or `None` if there is room.
-    fn no_room(&self, session: SessionId, name: &LockName, mode: Mode) -> Option<Outcome> {
+    fn check_acquire_limits(&self, session: SessionId, name: &LockName, mode: Mode) -> Option<Outcome> {
         let entry = self.sessions.live(session)?;
         let limits = &self.limits;
         let held = entry.held.len() as u64;
@@ -276,7 +272,7 @@ impl Machine {
         }
 
         let must_queue = self.table.must_queue(name, mode);
-        if !self.has_room_for(entries_of_acquire(must_queue)) {
+        if !self.has_room_for(acquire_cost(must_queue)) {
             return Some(Outcome::LimitReached { limit: no_entries_left(limits) });
         }
         if must_queue && waiting >= limits.waiters_per_session {
@@ -337,7 +333,7 @@ impl Machine {
         number: RequestNumber,
         requeue: Option<Mode>,
     ) -> Outcome {
-        let requeue = requeue.filter(|&mode| self.no_room(session, name, mode).is_none());
+        let requeue = requeue.filter(|&mode| self.check_acquire_limits(session, name, mode).is_none());
         let requeued = requeue.map(|mode| self.take(session, name, number, mode).into());
         Outcome::Released { requeued }
     }
@@ -394,11 +390,11 @@ impl Machine {
             }
             _ => {}
         }
-        self.cancel_ahead(session, acquire, window)
+        self.cancel_in_advance(session, acquire, window)
     }
 
     /// Ensures that an acquire that has not arrived yet is never executed.
-    fn cancel_ahead(&mut self, session: SessionId, acquire: RequestNumber, window: u64) -> Outcome {
+    fn cancel_in_advance(&mut self, session: SessionId, acquire: RequestNumber, window: u64) -> Outcome {
         if let Some(entry) = self.sessions.live(session)
             && entry.window.admit(acquire, window) == Admission::New
         {

@@ -55,12 +55,13 @@ impl Machine {
                 self.applied
             ));
         }
-        let opens_from_us = self.time.renewed_until(self.longest_reliance().max(longest_lease).min(WAIT_MAX));
+        let opens_from_us =
+            self.time.expiry_after_renewal(self.longest_possible_validity().max(longest_lease).min(WAIT_MAX));
         let marks = std::mem::take(&mut self.marks);
         let Machine { limits, hash, time, has_teams_enabled, .. } = self;
         let mut new =
             Machine { limits, hash, time, marks, has_teams_enabled, applied: op, opens_from_us, ..Machine::default() };
-        new.count_use();
+        new.recount_usage();
         if has_teams_enabled || new.mark_count() > 0 {
             new.enable_permits();
         }
@@ -74,7 +75,7 @@ impl Machine {
 
     /// How long after this cluster stops any client it knows about can still rely on a lock. This includes the clients
     /// of an earlier cluster that it is still waiting for.
-    pub(crate) fn longest_reliance(&self) -> Duration {
+    pub(crate) fn longest_possible_validity(&self) -> Duration {
         let clients = self.sessions.iter().filter(|(_, session)| !session.is_parking);
         let times = clients.map(|(_, session)| session.lease + session.lock_delay());
         let guarantees = self.sessions.iter().map(|(_, session)| session.longest_guarantee());
@@ -111,7 +112,7 @@ impl Machine {
     }
 
     /// Encodes the waiting period for the start of a snapshot. Empty if the cluster is not waiting.
-    pub(super) fn write_wait(&self) -> Vec<u8> {
+    pub(super) fn encode_waiting_period(&self) -> Vec<u8> {
         match self.waits_after_restore() {
             Some(_) => [MAGIC, self.opens_from_us.to_le_bytes()].concat(),
             None => Vec::new(),
@@ -120,13 +121,13 @@ impl Machine {
 }
 
 /// Splits a snapshot into the end of its waiting period (0 if it has none) and the rest.
-pub(super) fn take_wait(snapshot: &[u8]) -> (u64, &[u8]) {
+pub(super) fn split_waiting_period(snapshot: &[u8]) -> (u64, &[u8]) {
     let wait = snapshot.strip_prefix(&MAGIC).and_then(|rest| rest.split_first_chunk());
     wait.map_or((0, snapshot), |(until_us, rest)| (u64::from_le_bytes(*until_us), rest))
 }
 
 /// Whether a state with this time and these sessions can wait until `until_us`.
-pub(super) fn may_wait(until_us: u64, now: ServiceTime, sessions: &Sessions) -> bool {
+pub(super) fn is_valid_waiting_period(until_us: u64, now: ServiceTime, sessions: &Sessions) -> bool {
     let has_no_clients = || sessions.iter().all(|(_, session)| session.reservation().is_some());
-    until_us == 0 || (until_us > now.0 && until_us <= now.renewed_until(WAIT_MAX) && has_no_clients())
+    until_us == 0 || (until_us > now.0 && until_us <= now.expiry_after_renewal(WAIT_MAX) && has_no_clients())
 }

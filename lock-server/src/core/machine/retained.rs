@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Machine;
 use super::op::Reply;
-use super::recovery::{Recovery, Turn};
+use super::recovery::{Assignee, Recovery};
 use super::sessions::{Ending, Session, Sessions};
 use super::time::ServiceTime;
 
@@ -92,10 +92,10 @@ pub(super) fn retention_of(session: &Session, ending: Ending, now: ServiceTime) 
     let until_us = match ending {
         Ending::Closed => return None,
         // Service time advances in ticks. A session is abandoned between two of them, so the next tick also adds time
-        // from before the delay. `delayed_until` adds a margin for that, which depends on the lease.
-        Ending::Abandoned if !session.lock_delay().is_zero() => now.delayed_until(session.lock_delay(), session.lease),
+        // from before the delay. `delay_end` adds a margin for that, which depends on the lease.
+        Ending::Abandoned if !session.lock_delay().is_zero() => now.delay_end(session.lock_delay(), session.lease),
         // This is `now` plus the delay. A session expires exactly at a tick, and a delay of zero needs no margin.
-        Ending::Abandoned | Ending::Expired => now.renewed_until(session.lock_delay()),
+        Ending::Abandoned | Ending::Expired => now.expiry_after_renewal(session.lock_delay()),
     };
     let recovery = session.is_recovery_required().then(Recovery::new);
 
@@ -115,7 +115,7 @@ pub(super) fn retention_of(session: &Session, ending: Ending, now: ServiceTime) 
 
 impl Session {
     /// The next of the session's held names for the sweep to examine.
-    pub(super) fn next_swept(&self) -> Option<&LockName> {
+    pub(super) fn next_lock_to_sweep(&self) -> Option<&LockName> {
         match self.retention.as_ref().map(|retention| &retention.swept) {
             None | Some(Swept::Nothing) => self.held.first(),
             Some(Swept::UpTo(last)) => self.held.range((Excluded(last.clone()), Unbounded)).next(),
@@ -131,7 +131,7 @@ impl Session {
 
 impl Sessions {
     /// Dead sessions that retain locks, by id.
-    pub(super) fn retaining_after(
+    pub(super) fn retaining_sessions_after(
         &self,
         after: Option<SessionId>,
     ) -> impl Iterator<Item = (SessionId, &Session, &Retention)> {
@@ -188,11 +188,11 @@ impl Machine {
     /// Counts the dead sessions that retain exclusive locks.
     pub fn retained_counts(&self) -> RetainedCounts {
         let mut counts = RetainedCounts::default();
-        for (_, _, retention) in self.sessions.retaining_after(None) {
+        for (_, _, retention) in self.sessions.retaining_sessions_after(None) {
             match retention.recovery.as_ref().map(|recovery| recovery.turn) {
                 None => counts.delay += 1,
-                Some(Turn::Assigned { .. }) => counts.recovery += 1,
-                Some(Turn::Vacant { .. }) => counts.recoverer += 1,
+                Some(Assignee::Assigned { .. }) => counts.recovery += 1,
+                Some(Assignee::Vacant { .. }) => counts.recoverer += 1,
             }
         }
         counts
@@ -200,15 +200,16 @@ impl Machine {
 
     pub(super) fn on_read_retained(&self, after: Option<SessionId>, limit: u32) -> QueryAnswer {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX).clamp(1, PAGE_MAX_ENTRIES);
-        let mut retained = self.sessions.retaining_after(after).map(|(id, session, retention)| RetainedLocks {
-            session: id,
-            client: session.identity.client.clone(),
-            host: session.identity.host.clone(),
-            pid: session.identity.pid,
-            locks: session.held.len() as u64,
-            delay_left_ms: ServiceTime(retention.until_us).ms_since(self.time.0),
-            recovery: self.recovering(session),
-        });
+        let mut retained =
+            self.sessions.retaining_sessions_after(after).map(|(id, session, retention)| RetainedLocks {
+                session: id,
+                client: session.identity.client.clone(),
+                host: session.identity.host.clone(),
+                pid: session.identity.pid,
+                locks: session.held.len() as u64,
+                delay_left_ms: ServiceTime(retention.until_us).ms_since(self.time.0),
+                recovery: self.recovering(session),
+            });
         let entries = retained.by_ref().take(limit).collect();
         QueryAnswer::Kept { entries, more: retained.next().is_some() }
     }

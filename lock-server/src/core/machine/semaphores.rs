@@ -81,7 +81,7 @@ pub(super) struct Semaphore {
 
 /// The permits of one session.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Owned {
+pub(super) struct SessionPermits {
     pub(super) by_acquire: BTreeMap<RequestNumber, FencingToken>,
     /// Permits that were forcibly released and have not been confirmed.
     pub(super) forced: BTreeSet<FencingToken>,
@@ -118,7 +118,7 @@ impl PermitCounts {
 pub(super) struct Semaphores {
     pub(super) permits: Versioned<FencingToken, Permit>,
     pub(super) by_name: BTreeMap<LockName, Semaphore>,
-    by_session: BTreeMap<SessionId, Owned>,
+    by_session: BTreeMap<SessionId, SessionPermits>,
     /// Waiting permits. The first one has waited longest.
     pub(super) waiting: BTreeSet<FencingToken>,
     /// Blocked permits, keyed by the service time at which they become free, in µs.
@@ -128,7 +128,7 @@ pub(super) struct Semaphores {
 
 impl Semaphores {
     /// The permits of a session. `None` if it has none.
-    pub(super) fn of_session(&self, session: SessionId) -> Option<&Owned> {
+    pub(super) fn of_session(&self, session: SessionId) -> Option<&SessionPermits> {
         self.by_session.get(&session)
     }
 
@@ -139,7 +139,7 @@ impl Semaphores {
     }
 
     /// The slot for a new request, if it does not have to wait.
-    pub(super) fn slot_at_once(&self, name: &LockName, size: PermitSize) -> Option<u32> {
+    pub(super) fn immediate_slot(&self, name: &LockName, size: PermitSize) -> Option<u32> {
         let Some(semaphore) = self.by_name.get(name) else { return Some(0) };
         if !semaphore.waiters.is_empty() {
             return None;
@@ -181,7 +181,7 @@ impl Semaphores {
             self.waiting.insert(token);
         }
         if permit.state != PermitState::Unconfirmed {
-            self.by_name.entry(permit.name.clone()).or_default().enter(token, &permit);
+            self.by_name.entry(permit.name.clone()).or_default().index_permit(token, &permit);
         }
         self.permits.entry(token).or_insert(permit);
     }
@@ -208,7 +208,7 @@ impl Semaphores {
 
         // A semaphore exists only while it has holders or waiters. An unconfirmed permit can outlast it.
         if let Some(semaphore) = self.by_name.get_mut(&permit.name) {
-            semaphore.leave(token, &permit);
+            semaphore.unindex_permit(token, &permit);
             if semaphore.holders.is_empty() && semaphore.waiters.is_empty() {
                 self.by_name.remove(&permit.name);
             }
@@ -224,7 +224,7 @@ impl Semaphore {
         size.fits(self.used).then(|| self.slots.lowest_free())
     }
 
-    fn enter(&mut self, token: FencingToken, permit: &Permit) {
+    fn index_permit(&mut self, token: FencingToken, permit: &Permit) {
         let Some(slot) = permit.state.slot() else {
             self.waiters.insert(token);
             return;
@@ -235,7 +235,7 @@ impl Semaphore {
         self.slots.take(slot);
     }
 
-    fn leave(&mut self, token: FencingToken, permit: &Permit) {
+    fn unindex_permit(&mut self, token: FencingToken, permit: &Permit) {
         let Some(slot) = permit.state.slot() else {
             self.waiters.remove(&token);
             return;

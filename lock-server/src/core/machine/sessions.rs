@@ -19,7 +19,7 @@ use super::leases::Leases;
 use super::limits::{EntryCount, PLACE_ENTRIES};
 use super::owners::{Owner, Owners};
 use super::recovery::Recoveries;
-use super::reservations::{Part, Reservations};
+use super::reservations::{Participation, Reservations};
 use super::retained::{Retention, RetentionIndex, Swept, retention_of};
 use super::statistics::Statistics;
 use super::time::ServiceTime;
@@ -48,7 +48,7 @@ pub(super) struct Session {
     pub(super) is_evicted: bool,
     /// Whether it has no client, because it is a parked lock (`parking.rs`) or a reservation.
     pub(super) is_parking: bool,
-    pub(super) part: Option<Box<Part>>,
+    pub(super) part: Option<Box<Participation>>,
     /// Lock entries that count against its owner's quota. Not part of snapshots.
     pub(super) entries: u64,
     pub(super) options: SessionOptions,
@@ -111,12 +111,12 @@ impl Session {
         Session {
             nonce: open.nonce,
             lease,
-            deadline_us: now.opened_until(lease),
+            deadline_us: now.expiry_after_open(lease),
             dead: false,
             ending: None,
             identity: ClientIdentity {
-                client: cut(open.identity.client),
-                host: cut(open.identity.host),
+                client: truncate_identity(open.identity.client),
+                host: truncate_identity(open.identity.host),
                 pid: open.identity.pid,
             },
             owner,
@@ -189,7 +189,7 @@ impl Sessions {
 
     /// Whether this group has dead sessions waiting for recovery, and no live session to recover them.
     pub(super) fn is_awaited(&self, group: &GroupName) -> bool {
-        self.recoveries.awaits(group)
+        self.recoveries.needs_recoverer(group)
     }
 
     /// All sessions by id, live or dead.
@@ -326,7 +326,7 @@ impl Sessions {
         let forgotten_outcomes = session.raise_floor(floor);
         self.entries.subtract(forgotten_outcomes);
 
-        let until_us = now.renewed_until(session.lease);
+        let until_us = now.expiry_after_renewal(session.lease);
         // A session's first deadline includes a margin, so it can be later than the new one. A renewal never shortens a
         // lease.
         if until_us > session.deadline_us {
@@ -338,7 +338,7 @@ impl Sessions {
     }
 
     /// Raises a live session's floor to that of an incoming request.
-    pub(super) fn hear(&mut self, op: u64, id: SessionId, floor: RequestNumber) {
+    pub(super) fn advance_request_floor(&mut self, op: u64, id: SessionId, floor: RequestNumber) {
         if let Some(session) = self.by_id.get_mut(&id).filter(|session| !session.dead) {
             session.changed = op;
             self.entries.subtract(session.raise_floor(floor));
@@ -399,8 +399,8 @@ impl Sessions {
         ending: Ending,
         now: ServiceTime,
     ) -> Vec<(SessionId, LockName)> {
-        // Remove the session from the reservation indexes first, because `remove_part` ignores dead sessions.
-        self.remove_part(id);
+        // Remove the session from the reservation indexes first, because `unindex_participant` ignores dead sessions.
+        self.unindex_participant(id);
         let Some(session) = self.by_id.get_mut(&id).filter(|session| !session.dead) else { return Vec::new() };
         session.dead = true;
         session.ending = Some(ending);
@@ -499,7 +499,7 @@ impl Sessions {
 }
 
 /// Truncates a string at a character boundary.
-fn cut(mut text: String) -> String {
+fn truncate_identity(mut text: String) -> String {
     text.truncate(text.floor_char_boundary(IDENTITY_MAX_BYTES));
     text.shrink_to_fit();
     text
@@ -510,8 +510,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_long_client_name_is_cut_between_characters() {
-        assert_eq!(cut("é".repeat(200)).len(), 254);
-        assert_eq!(cut("short".into()), "short");
+    fn a_long_client_name_is_truncated_at_a_character_boundary() {
+        assert_eq!(truncate_identity("é".repeat(200)).len(), 254);
+        assert_eq!(truncate_identity("short".into()), "short");
     }
 }

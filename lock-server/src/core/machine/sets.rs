@@ -148,7 +148,7 @@ impl Table {
             context.add_holder(waiter.session, shared_name, mode);
             context.record_wait(&waiter);
             pass_on(lock, name, context, before, vec![grant]);
-            self.tidy(name);
+            self.remove_or_compact(name);
         }
     }
 

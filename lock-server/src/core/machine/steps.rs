@@ -17,7 +17,7 @@ pub(super) fn step() {
 
 /// The number of steps that this work takes.
 #[cfg(test)]
-pub(super) fn steps_of(work: impl FnOnce()) -> u64 {
+pub(super) fn count_steps(work: impl FnOnce()) -> u64 {
     let before = COUNT.get();
     work();
     COUNT.get() - before

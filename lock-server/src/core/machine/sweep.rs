@@ -66,12 +66,12 @@ impl Machine {
             && let Some(entry) = self.sessions.get(session).filter(|entry| !entry.is_swept())
         {
             steps -= 1;
-            if let Some(token) = self.next_swept_permit(session) {
+            if let Some(token) = self.next_permit_to_sweep(session) {
                 self.sweep_permit(session, token);
                 continue;
             }
             let waits = entry.waiting.first_key_value().map(|(name, _)| name.clone());
-            let holds = entry.next_swept().cloned();
+            let holds = entry.next_lock_to_sweep().cloned();
             match (waits, holds) {
                 (Some(name), _) => {
                     let (table, mut context) = self.table_and_context();

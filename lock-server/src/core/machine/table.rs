@@ -122,7 +122,7 @@ impl Table {
                 pass_on(lock, &name, context, before, Vec::new());
                 entry.get_mut().compact();
                 self.settle_sets(context);
-                self.acquired(context, session, &name, mode)
+                self.acquire_outcome(context, session, &name, mode)
             }
         }
     }
@@ -177,29 +177,29 @@ impl Table {
             context.own = Some((session, acquire));
         }
         pass_on(lock, name, context, before, Vec::new());
-        self.tidy(name);
+        self.remove_or_compact(name);
         self.settle_sets(context);
-        requeue.map(|(_, mode)| self.acquired(context, session, name, mode))
+        requeue.map(|(_, mode)| self.acquire_outcome(context, session, name, mode))
     }
 
     /// Leaves the queue, or all of a lock set's queues. This can unblock shared waiters behind an exclusive one.
     pub(super) fn leave(&mut self, context: &mut OpContext<'_>, session: SessionId, name: &LockName) {
-        self.leave_unsettled(context, session, name);
+        self.leave_without_settling(context, session, name);
         self.settle_sets(context);
     }
 
     /// Leaves the queue of each of these locks that the session is waiting for, whichever request joined it.
-    pub(super) fn leave_all(&mut self, context: &mut OpContext<'_>, session: SessionId, set: &LockSet) {
+    pub(super) fn leave_all_queues(&mut self, context: &mut OpContext<'_>, session: SessionId, set: &LockSet) {
         for (name, _) in set.iter() {
             if context.sessions.get(session).is_some_and(|entry| entry.waiting.contains_key(name)) {
-                self.leave_unsettled(context, session, name);
+                self.leave_without_settling(context, session, name);
             }
         }
         self.settle_sets(context);
     }
 
     /// Like [`Table::leave`], but the caller has to call [`Table::settle_sets`] afterwards.
-    fn leave_unsettled(&mut self, context: &mut OpContext<'_>, session: SessionId, name: &LockName) {
+    fn leave_without_settling(&mut self, context: &mut OpContext<'_>, session: SessionId, name: &LockName) {
         let place = context.session(session).waiting.get(name).copied();
         let place = place.unwrap_or_else(|| panic!("session {session} leaves the queue of '{name}' without waiting"));
         match self.sets.take(place) {
@@ -214,7 +214,7 @@ impl Table {
 
     fn leave_one(&mut self, context: &mut OpContext<'_>, session: SessionId, name: &LockName) {
         let (_, place) = context.remove_waiter(session, name);
-        context.report_left(name, session);
+        context.report_wait_ended(name, session);
         let lock = self.locks.get_mut(name);
         let lock = lock.unwrap_or_else(|| panic!("session {session} waits for '{name}', which has no queue"));
         let before = lock.before_change();
@@ -223,11 +223,11 @@ impl Table {
         let left = left.unwrap_or_else(|| panic!("place {place} of '{name}' is another session's"));
         context.note_wait(name, lock, place, &left, Ended::GaveUp);
         pass_on(lock, name, context, before, Vec::new());
-        self.tidy(name);
+        self.remove_or_compact(name);
     }
 
     /// Removes the lock if it has no holders or waiters, and converts it back to the short form if possible.
-    pub(super) fn tidy(&mut self, name: &LockName) {
+    pub(super) fn remove_or_compact(&mut self, name: &LockName) {
         if let Entry::Occupied(mut entry) = self.locks.entry(name.clone()) {
             match entry.get_mut() {
                 Lock::Full(lock) if lock.holders.is_empty() && lock.queue.is_empty() => drop(entry.remove()),
@@ -237,7 +237,13 @@ impl Table {
     }
 
     /// The outcome of the session's acquire at the end of this op.
-    fn acquired(&self, context: &mut OpContext<'_>, session: SessionId, name: &LockName, mode: Mode) -> Acquired {
+    fn acquire_outcome(
+        &self,
+        context: &mut OpContext<'_>,
+        session: SessionId,
+        name: &LockName,
+        mode: Mode,
+    ) -> Acquired {
         if let Some(lock) = self.locks.get(name)
             && let Some(grant) = lock.holder(session)
         {
@@ -320,7 +326,7 @@ impl Table {
         let unheld = FullLock::unheld(0).before_change();
         for (name, lock) in self.locks.iter() {
             if let Lock::Full(lock) = lock {
-                effects.follow(name, lock, unheld, &[]);
+                effects.update_revokes(name, lock, unheld, &[]);
             }
         }
     }
@@ -378,15 +384,15 @@ pub(super) fn pass_on(
             context.record_wait(&head);
             granted.push(grant);
         } else {
-            context.report_left(name, head.session);
+            context.report_wait_ended(name, head.session);
         }
     }
 
     // `settle_sets` grants the freed sets and notifies the new holders, once the op has changed all its locks.
-    context.sets.extend(lock.freed_sets(before));
+    context.sets.extend(lock.unblocked_sets(before));
     context.granted.extend(granted.iter().map(|grant| (name.clone(), *grant)));
     // Updates the revokes, which ask the holders to release or downgrade the lock for the remaining waiters.
-    context.effects.follow(name, lock, before, &granted);
+    context.effects.update_revokes(name, lock, before, &granted);
 }
 
 /// Returns the first waiter that does not belong to a lock set, with its place in the queue. Returns `None` if there is

@@ -20,20 +20,20 @@ impl ServiceTime {
     }
 
     /// The expiry of a lease that a tick renews after adding its elapsed time.
-    pub(super) fn renewed_until(self, lease: Duration) -> u64 {
+    pub(super) fn expiry_after_renewal(self, lease: Duration) -> u64 {
         self.0.saturating_add(micros(lease))
     }
 
     /// The expiry of a lease that begins between two ticks. The next tick also adds up to one cap of time from before
     /// the session was opened. That cap is no larger than the one for this session's own lease; see `long_ticks.rs`.
-    pub(super) fn opened_until(self, lease: Duration) -> u64 {
-        self.renewed_until(lease).saturating_add(tick_cap_us(lease))
+    pub(super) fn expiry_after_open(self, lease: Duration) -> u64 {
+        self.expiry_after_renewal(lease).saturating_add(tick_cap_us(lease))
     }
 
     /// The end of a delay that begins between two ticks, for a session with this lease; see
-    /// [`ServiceTime::opened_until`].
-    pub(super) fn delayed_until(self, delay: Duration, lease: Duration) -> u64 {
-        self.renewed_until(delay).saturating_add(tick_cap_us(lease))
+    /// [`ServiceTime::expiry_after_open`].
+    pub(super) fn delay_end(self, delay: Duration, lease: Duration) -> u64 {
+        self.expiry_after_renewal(delay).saturating_add(tick_cap_us(lease))
     }
 
     /// Whole milliseconds since then; 0 if that is in the future.
@@ -73,6 +73,6 @@ mod tests {
         let mut time = ServiceTime(u64::MAX - 1);
         time.advance(5, None);
         assert_eq!(time.0, u64::MAX);
-        assert_eq!(time.opened_until(LEASE_MAX), u64::MAX);
+        assert_eq!(time.expiry_after_open(LEASE_MAX), u64::MAX);
     }
 }

@@ -15,7 +15,7 @@ impl Machine {
     }
 
     /// The other sessions whose grants conflict with these locks, each with the lock and the requested mode.
-    pub fn rival_holders(&self, session: SessionId, locks: &LockSet) -> Vec<(SessionId, LockName, Mode)> {
+    pub fn conflicting_holders(&self, session: SessionId, locks: &LockSet) -> Vec<(SessionId, LockName, Mode)> {
         let mut rivals = Vec::new();
         for (name, mode) in locks.iter() {
             let Some(lock) = self.table.get(name) else { continue };

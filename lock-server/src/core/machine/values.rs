@@ -65,7 +65,7 @@ impl Machine {
         if more_entries > 0 && !self.has_room_for(more_entries) {
             return Reply::Published(Published::LimitReached { limit: no_entries_left(&self.limits) });
         }
-        if let Some(limit) = self.beyond_quota(session, more_entries, quota) {
+        if let Some(limit) = self.check_entry_quota(session, more_entries, quota) {
             return Reply::Published(Published::LimitReached { limit });
         }
 

@@ -20,7 +20,7 @@ use std::ops::{Bound, RangeBounds};
 use super::snapshot::Format;
 
 /// A skipped object counts as this many bytes, so that a part ends even if there is little to write.
-const PASSED_BYTES: usize = 16;
+const SKIPPED_OBJECT_BYTES: usize = 16;
 
 /// What a [`Versioned`] map holds.
 pub(super) trait Object<K> {
@@ -148,7 +148,7 @@ impl<K: Ord + Clone, V: Object<K>> Versioned<K, V> {
                 object.write(&key, frozen.format, bytes);
             } else {
                 // The object did not exist when the snapshot began.
-                spent += PASSED_BYTES;
+                spent += SKIPPED_OBJECT_BYTES;
             }
             spent += bytes.len() - before;
             frozen.passed = Some(key);

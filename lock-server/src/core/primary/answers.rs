@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn the_reply_of_another_op_is_answered_with_unknown() {
+    fn a_reply_to_a_different_op_gives_an_unknown_outcome() {
         assert_eq!(outcomes(vec![Ok(Reply::Closed.encode())]), Err(Refusal::Unknown));
         assert_eq!(outcomes(vec![Ok(vec![250])]), Err(Refusal::Unknown));
     }

@@ -45,7 +45,7 @@ pub struct ChangeLog<N, E = LockEvent> {
     /// Memory used by the changes and their index entries.
     bytes: usize,
     prefixes: Prefixes<Watch<N>>,
-    /// See [`ChangeLog::take_ended`].
+    /// See [`ChangeLog::take_unwatched`].
     ended: Vec<String>,
 }
 
@@ -64,7 +64,7 @@ struct Watch<N> {
 
 impl<N> Watch<N> {
     /// Whether the log has all of the prefix's changes from this position up to `next`.
-    fn continues(&self, position: WatchPosition, next: u64) -> bool {
+    fn has_changes_since(&self, position: WatchPosition, next: u64) -> bool {
         // A prefix gets a new watch number in each term, and after it has been forgotten. The log may be missing the
         // changes since a position with a different number.
         self.number == position.watch && (self.from..=next).contains(&position.next)
@@ -153,7 +153,7 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
     }
 
     /// Takes the prefixes that [`ChangeLog::unwatch`] has deleted and that have not been watched again since.
-    pub(crate) fn take_ended(&mut self) -> Vec<String> {
+    pub(crate) fn take_unwatched(&mut self) -> Vec<String> {
         std::mem::take(&mut self.ended).into_iter().filter(|prefix| !self.is_watched(prefix)).collect()
     }
 
@@ -196,7 +196,7 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
     /// Returns the notifier of a prefix if a fetch from this position would return no changes yet.
     pub fn notifier_if_current(&mut self, prefix: &str, position: WatchPosition, now: Duration) -> Option<N> {
         let next = self.next();
-        let watch = self.prefixes.get_mut(prefix).filter(|watch| watch.continues(position, next))?;
+        let watch = self.prefixes.get_mut(prefix).filter(|watch| watch.has_changes_since(position, next))?;
         watch.fetched = now;
         let is_current = watch.index.back().is_none_or(|last| *last < position.next);
         is_current.then(|| watch.notifier.clone())
@@ -206,7 +206,7 @@ impl<N: Clone, E: Logged> ChangeLog<N, E> {
     pub fn fetch(&mut self, prefix: &str, position: WatchPosition, now: Duration) -> E::Answer {
         let mut next = self.next();
         let Some(watch) = self.prefixes.get_mut(prefix) else { return E::LOST };
-        if !watch.continues(position, next) {
+        if !watch.has_changes_since(position, next) {
             return E::LOST;
         }
         watch.fetched = now;
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn l26_the_changes_of_a_prefix_that_ends_and_is_watched_again_are_still_collected() {
+    fn l26_a_prefix_that_is_unwatched_and_watched_again_still_collects_changes() {
         let mut log: ChangeLog<u8> = ChangeLog::default();
         log.begin(7);
         let [old, _] = ["a", "b"].map(|prefix| log.watch(prefix, seconds(0), || 1).expect("it serves"));
@@ -325,7 +325,7 @@ mod tests {
             log.unwatch(prefix);
         }
         log.watch("a", seconds(0), || 2);
-        assert_eq!(log.take_ended(), ["b"]);
+        assert_eq!(log.take_unwatched(), ["b"]);
         assert_eq!(log.fetch("a", old, seconds(0)), Changes::Lost);
     }
 
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn l26_a_watcher_loses_no_position_to_the_changes_of_other_prefixes() {
+    fn l26_changes_to_other_prefixes_do_not_invalidate_a_watchers_position() {
         let mut log = ChangeLog::default();
         log.begin(7);
         let [busy, quiet] = ["x", "y"].map(|prefix| log.watch(prefix, seconds(0), || 1).expect("it serves"));
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn l26_the_next_fetch_continues_an_answer_that_was_cut_off() {
+    fn l26_the_next_fetch_continues_a_truncated_response() {
         let mut log = ChangeLog::default();
         log.begin(7);
         let [mut position, _] = ["a", "b"].map(|prefix| log.watch(prefix, seconds(0), || 1).expect("it serves"));

@@ -45,7 +45,7 @@ pub use raw_time::RawTime;
 pub use retryer::{Retryer, RetryerEvent};
 pub use revoker::{Action, Revoker, RevokerEvent, Wanted, pages};
 pub(crate) use ticker::FEW_NOTICES;
-pub use ticker::{Renewal, Renewals, Ticker, notices_of, within_one_answer};
+pub use ticker::{Renewal, Renewals, Ticker, limit_notices, notices_of};
 
 /// Pause before a rejected sweep is resubmitted.
 pub const SWEEP_PAUSE: Duration = Duration::from_millis(20);
@@ -53,7 +53,7 @@ pub const SWEEP_PAUSE: Duration = Duration::from_millis(20);
 /// round trip takes longer, the notices still arrive and are merely repeated.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// A call counts as failed if its completion is not reported within this time.
-const CALL_LOST: Duration = CALL_TIMEOUT.saturating_add(Duration::from_millis(250));
+const CALL_LOST_TIMEOUT: Duration = CALL_TIMEOUT.saturating_add(Duration::from_millis(250));
 
 /// A call to a client. The driver reports its completion by number.
 #[derive(Clone, Debug, PartialEq, Eq)]

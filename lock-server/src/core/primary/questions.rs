@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_client_has_a_limited_number_of_questions() {
+    fn pending_questions_for_a_silent_client_are_limited() {
         let mut questions = Questions::default();
         for asker in 0..2 * QUESTIONS_MAX {
             ask(&mut questions, asker);

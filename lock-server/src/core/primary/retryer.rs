@@ -12,10 +12,10 @@ use std::time::Duration;
 
 use lock_protocol::{NOTICES_MAX, Notice, SessionId};
 
-use super::{CALL_LOST, Call};
+use super::{CALL_LOST_TIMEOUT, Call};
 
 /// Delay before a failed call is retried. It starts at the lower bound and doubles up to the upper one.
-const REPEAT: RangeInclusive<Duration> = Duration::from_millis(250)..=Duration::from_secs(2);
+const RETRY_DELAY: RangeInclusive<Duration> = Duration::from_millis(250)..=Duration::from_secs(2);
 /// Lifetime of a notice. After that, the client learns of the grant through its next renewal.
 const NOTICE_MAX_AGE: Duration = Duration::from_secs(15);
 /// Maximum number of unacknowledged notices across all sessions. Further ones are dropped.
@@ -56,7 +56,7 @@ pub struct Retryer {
 struct Granted {
     /// Each notice and when it will be dropped, oldest first.
     notices: VecDeque<(Notice, Duration)>,
-    flight: Option<Flight>,
+    flight: Option<InFlightCall>,
     /// The session's time in `schedule`.
     look_at: Duration,
     wait: Duration,
@@ -64,7 +64,7 @@ struct Granted {
 
 /// The call in flight.
 #[derive(Clone, Copy, Debug)]
-struct Flight {
+struct InFlightCall {
     number: u64,
     /// Number of notices in the call, from the front of the queue.
     count: usize,
@@ -86,11 +86,13 @@ impl Retryer {
                 if let Some(granted) = self.granted.get_mut(&session) {
                     // A call in flight uses the old connection, so its result does not matter.
                     granted.flight = None;
-                    granted.wait = *REPEAT.start();
+                    granted.wait = *RETRY_DELAY.start();
                     self.plan(session, now);
                 }
             }
-            RetryerEvent::Ended { session, number, acknowledged } => self.on_end(now, session, number, acknowledged),
+            RetryerEvent::Ended { session, number, acknowledged } => {
+                self.on_call_ended(now, session, number, acknowledged)
+            }
         }
     }
 
@@ -98,7 +100,7 @@ impl Retryer {
     /// [`RetryerEvent::Ended`], or call [`Retryer::not_connected`] immediately.
     pub fn next_call(&mut self, now: Duration) -> Option<Call> {
         while let Some(&(_, session)) = self.schedule.first().filter(|(at, _)| *at <= now) {
-            if let Some(call) = self.attend(now, session) {
+            if let Some(call) = self.process_session(now, session) {
                 return Some(call);
             }
         }
@@ -112,7 +114,7 @@ impl Retryer {
 
     /// Reports that the session has no connection. The call is retried later, or when it connects.
     pub fn not_connected(&mut self, now: Duration, session: SessionId) {
-        self.failed(now, session);
+        self.schedule_retry(now, session);
     }
 
     /// Adds a notice, unless there are too many.
@@ -121,7 +123,7 @@ impl Retryer {
             return;
         }
         self.waiting += 1;
-        let new = || Granted { notices: VecDeque::new(), flight: None, look_at: now, wait: *REPEAT.start() };
+        let new = || Granted { notices: VecDeque::new(), flight: None, look_at: now, wait: *RETRY_DELAY.start() };
         let granted = self.granted.entry(session).or_insert_with(new);
         granted.notices.push_back((notice, now + NOTICE_MAX_AGE));
         if granted.notices.len() == 1 {
@@ -136,14 +138,14 @@ impl Retryer {
         self.schedule.insert((at, session));
     }
 
-    fn on_end(&mut self, now: Duration, session: SessionId, number: u64, acknowledged: bool) {
+    fn on_call_ended(&mut self, now: Duration, session: SessionId, number: u64, acknowledged: bool) {
         let Some(granted) = self.granted.get_mut(&session) else { return };
         let Some(flight) = granted.flight.filter(|flight| flight.number == number) else { return };
         if !acknowledged {
-            return self.failed(now, session);
+            return self.schedule_retry(now, session);
         }
         granted.flight = None;
-        granted.wait = *REPEAT.start();
+        granted.wait = *RETRY_DELAY.start();
         let count = flight.count.min(granted.notices.len());
         granted.notices.drain(..count);
         self.waiting -= count;
@@ -153,21 +155,21 @@ impl Retryer {
     }
 
     /// Schedules the next attempt. The delay doubles with each failure.
-    fn failed(&mut self, now: Duration, session: SessionId) {
+    fn schedule_retry(&mut self, now: Duration, session: SessionId) {
         let Some(granted) = self.granted.get_mut(&session) else { return };
         granted.flight = None;
         let at = now + granted.wait;
-        granted.wait = (2 * granted.wait).min(*REPEAT.end());
+        granted.wait = (2 * granted.wait).min(*RETRY_DELAY.end());
         self.plan(session, at);
     }
 
     /// Drops old notices, and calls the client unless a call is in flight. Then reschedules or removes the session.
-    fn attend(&mut self, now: Duration, session: SessionId) -> Option<Call> {
+    fn process_session(&mut self, now: Duration, session: SessionId) -> Option<Call> {
         let granted = self.granted.get_mut(&session)?;
         if let Some(flight) = granted.flight {
             let is_lost = flight.until <= now;
             if is_lost {
-                self.failed(now, session);
+                self.schedule_retry(now, session);
             } else {
                 self.plan(session, flight.until);
             }
@@ -183,10 +185,10 @@ impl Retryer {
             return None;
         }
 
-        let at = now + CALL_LOST;
+        let at = now + CALL_LOST_TIMEOUT;
         self.last_call += 1;
         let count = granted.notices.len().min(NOTICES_MAX);
-        granted.flight = Some(Flight { number: self.last_call, count, until: at });
+        granted.flight = Some(InFlightCall { number: self.last_call, count, until: at });
         let notices = granted.notices.iter().take(count).map(|(notice, _)| notice.clone()).collect();
         self.plan(session, at);
         Some(Call { session, number: self.last_call, notices })

@@ -17,9 +17,9 @@
 use std::time::Duration;
 
 /// How long each reconnect slows the clock. Time therefore stays slow while at least 100 clients reconnect per second.
-const SLOW_EACH: Duration = Duration::from_millis(10);
+const SLOW_TIME_PER_RECONNECT: Duration = Duration::from_millis(10);
 /// Maximum slow time after the last reconnect or backlog. It bridges the pauses between groups of clients.
-const SLOW_MAX: Duration = Duration::from_secs(4);
+const SLOW_TIME_MAX: Duration = Duration::from_secs(4);
 /// Connections made later in a view are not part of its failover.
 const VIEW_AGE_MAX: Duration = Duration::from_secs(120);
 /// Factor by which service time is slowed.
@@ -27,14 +27,14 @@ const SLOWDOWN: u32 = 8;
 
 /// Tracks clients reconnecting to this member.
 #[derive(Debug, Default)]
-pub(super) struct Returns {
+pub(super) struct Reconnects {
     /// Elapsed time of the ticks in this view.
     view_age: Duration,
     /// How much longer service time stays slow, in real time.
     slow: Duration,
 }
 
-impl Returns {
+impl Reconnects {
     /// Called when the member starts serving a view. Slow time carries over, because a view change may keep the same
     /// primary.
     pub(super) fn begin_view(&mut self) {
@@ -43,17 +43,17 @@ impl Returns {
 
     /// Called when a connection brings back existing sessions.
     pub(super) fn on_return(&mut self) {
-        self.slow_down(SLOW_EACH);
+        self.slow_down(SLOW_TIME_PER_RECONNECT);
     }
 
     /// Called when a handshake has been queued or running for unusually long.
     pub(super) fn on_backlog(&mut self) {
-        self.slow_down(SLOW_MAX);
+        self.slow_down(SLOW_TIME_MAX);
     }
 
     fn slow_down(&mut self, time: Duration) {
         if self.view_age < VIEW_AGE_MAX {
-            self.slow = (self.slow + time).min(SLOW_MAX);
+            self.slow = (self.slow + time).min(SLOW_TIME_MAX);
         }
     }
 
@@ -73,7 +73,7 @@ mod tests {
     use crate::core::primary::{RawTime, Ticker};
 
     /// Service time in ms after `ticks` 1 s ticks, with this many reconnects in each of the first `seconds`.
-    fn with_returns(ticks: u64, seconds: u64, returns_each: usize) -> u64 {
+    fn with_reconnects(ticks: u64, seconds: u64, returns_each: usize) -> u64 {
         service_ms(ticks, |ticker, second| {
             if second <= seconds {
                 for _ in 0..returns_each {
@@ -107,23 +107,23 @@ mod tests {
 
     #[test]
     fn l8_a_client_that_reconnects_in_a_loop_slows_only_the_first_two_minutes_of_a_view() {
-        assert_eq!(with_returns(1_000, 1_000, 100), 15_000 + 880_000);
+        assert_eq!(with_reconnects(1_000, 1_000, 100), 15_000 + 880_000);
     }
 
     #[test]
     fn l8_time_runs_at_an_eighth_of_its_speed_during_a_reconnect_storm_however_large_it_is() {
-        assert_eq!(with_returns(40, 40, 375), 5_000);
-        assert_eq!(with_returns(40, 40, 25_000), 5_000);
+        assert_eq!(with_reconnects(40, 40, 375), 5_000);
+        assert_eq!(with_reconnects(40, 40, 25_000), 5_000);
     }
 
     #[test]
     fn l8_a_quick_failover_adds_less_than_four_seconds() {
-        assert_eq!(with_returns(40, 1, 15_000), 36_500);
+        assert_eq!(with_reconnects(40, 1, 15_000), 36_500);
     }
 
     #[test]
     fn l8_a_few_clients_add_only_milliseconds() {
-        assert_eq!(with_returns(40, 1, 4), 39_965);
+        assert_eq!(with_reconnects(40, 1, 4), 39_965);
     }
 
     #[test]

@@ -15,17 +15,17 @@ use std::time::Duration;
 
 use lock_protocol::{LockName, NOTICES_MAX, Notice, SessionId};
 
-use super::{CALL_LOST, Call};
+use super::{CALL_LOST_TIMEOUT, Call};
 use crate::core::machine::{Machine, Revoke};
 
 /// Delay before a revoke is repeated. It starts at the lower bound and doubles up to the upper one.
-const REPEAT: RangeInclusive<Duration> = Duration::from_millis(250)..=Duration::from_secs(2);
+const REPEAT_DELAY: RangeInclusive<Duration> = Duration::from_millis(250)..=Duration::from_secs(2);
 /// Delay between two pages of a session's revokes.
-const NEXT_PAGE: Duration = Duration::from_millis(10);
+const NEXT_PAGE_DELAY: Duration = Duration::from_millis(10);
 /// Maximum number of new notices buffered for a session while a call to it is in flight. The next look finds the rest.
-const FRESH_MAX: usize = 4 * NOTICES_MAX;
+const UNSENT_MAX: usize = 4 * NOTICES_MAX;
 /// Maximum number of sessions looked at in one visit to the replica thread, which then takes at most a few ms.
-const LOOK_MAX_SESSIONS: usize = 16;
+const CHECKED_SESSIONS_MAX: usize = 16;
 /// Maximum number of revokes derived in one visit to the replica thread.
 const DERIVE_MAX: usize = 1024;
 /// The starting position for deriving all revokes. No revoke precedes it.
@@ -85,7 +85,7 @@ pub struct Wanted {
 /// The revoker.
 #[derive(Debug, Default)]
 pub struct Revoker {
-    asked: BTreeMap<SessionId, Asked>,
+    asked: BTreeMap<SessionId, PendingSession>,
     schedule: BTreeSet<(Duration, SessionId)>,
     /// Sessions with new notices.
     touched: BTreeSet<SessionId>,
@@ -103,7 +103,7 @@ pub struct Revoker {
 
 /// A session with notices.
 #[derive(Debug)]
-struct Asked {
+struct PendingSession {
     /// Notices that have not been sent yet.
     fresh: Vec<Notice>,
     /// The session's time in `schedule`.
@@ -150,7 +150,7 @@ impl Revoker {
                     self.on_notice(now, session, Some(notice));
                 }
             }
-            RevokerEvent::Connected(session) => self.look_at(session, now),
+            RevokerEvent::Connected(session) => self.schedule_check(session, now),
             RevokerEvent::Ended(session, number) => self.on_call_ended(session, number),
         }
     }
@@ -178,7 +178,7 @@ impl Revoker {
         if let Some(after) = &self.deriving {
             return Some(Action::Derive { after: after.clone(), limit: DERIVE_MAX });
         }
-        if let Some(call) = self.next_fresh_call(now) {
+        if let Some(call) = self.next_unsent_call(now) {
             return Some(Action::Call(call));
         }
         // The revokes of widely held locks are ordered by name, so this page begins with the lock's next holder.
@@ -187,13 +187,13 @@ impl Revoker {
         }
 
         // Scheduled looks, which repeat notices, come after all new work.
-        let wanted = self.due_looks(now);
+        let wanted = self.due_checks(now);
         if wanted.is_empty() { None } else { Some(Action::Look(wanted)) }
     }
 
-    /// The next page of each session whose look is due, for at most [`LOOK_MAX_SESSIONS`] sessions.
-    fn due_looks(&self, now: Duration) -> Vec<Wanted> {
-        let due = self.schedule.iter().take_while(|(at, _)| *at <= now).take(LOOK_MAX_SESSIONS);
+    /// The next page of each session whose look is due, for at most [`CHECKED_SESSIONS_MAX`] sessions.
+    fn due_checks(&self, now: Duration) -> Vec<Wanted> {
+        let due = self.schedule.iter().take_while(|(at, _)| *at <= now).take(CHECKED_SESSIONS_MAX);
         let wanted = due.map(|&(_, session)| {
             let after = self.asked.get(&session).and_then(|asked| asked.after.clone());
             Wanted { session, after }
@@ -202,9 +202,9 @@ impl Revoker {
     }
 
     /// The next [`Action::Call`] with unsent notices. It does not need a look at the machine.
-    fn next_fresh_call(&mut self, now: Duration) -> Option<Call> {
+    fn next_unsent_call(&mut self, now: Duration) -> Option<Call> {
         while let Some(session) = self.touched.pop_first() {
-            if let Some(call) = self.fresh(now, session) {
+            if let Some(call) = self.call_with_unsent(now, session) {
                 return Some(call);
             }
         }
@@ -230,7 +230,7 @@ impl Revoker {
         let revokes = revokes.unwrap_or_default();
         let is_last = revokes.len() < DERIVE_MAX;
         if self.deriving.is_none() {
-            return self.widely_held_derived(now, revokes, is_last);
+            return self.on_widely_held_derived(now, revokes, is_last);
         }
 
         if !is_last && let Some(last) = revokes.last() {
@@ -243,13 +243,13 @@ impl Revoker {
         }
 
         for session in revokes.into_iter().map(|revoke| revoke.session).collect::<BTreeSet<_>>() {
-            self.look_at(session, now);
+            self.schedule_check(session, now);
         }
     }
 
     /// Notifies the holders of the widely held lock whose revokes were derived. The page can also contain holders of
     /// other locks.
-    fn widely_held_derived(&mut self, now: Duration, revokes: Vec<Revoke>, is_last: bool) {
+    fn on_widely_held_derived(&mut self, now: Duration, revokes: Vec<Revoke>, is_last: bool) {
         let Some((lock, _)) = self.widely_held.pop_first() else { return };
         if let Some(last) = revokes.last().filter(|last| !is_last && last.name == lock) {
             self.widely_held.insert(lock.clone(), last.session);
@@ -264,7 +264,7 @@ impl Revoker {
     pub fn looked(&mut self, now: Duration, wanted: Vec<Wanted>, pages: Option<Vec<Vec<Notice>>>) {
         let Some(pages) = pages else {
             for Wanted { session, .. } in wanted {
-                self.look_at(session, now + *REPEAT.start());
+                self.schedule_check(session, now + *REPEAT_DELAY.start());
             }
             return;
         };
@@ -278,22 +278,28 @@ impl Revoker {
         self.touched.insert(session);
 
         // A new notice must not delay a look that is already scheduled.
-        let at = now + *REPEAT.start();
+        let at = now + *REPEAT_DELAY.start();
         let at = self.asked.get(&session).map_or(at, |asked| asked.look_at.min(at));
-        self.look_at(session, at);
+        self.schedule_check(session, at);
 
         let Some(asked) = self.asked.get_mut(&session) else { return };
-        asked.wait = *REPEAT.start();
+        asked.wait = *REPEAT_DELAY.start();
         if let Some(notice) = notice
-            && asked.fresh.len() < FRESH_MAX
+            && asked.fresh.len() < UNSENT_MAX
         {
             asked.fresh.push(notice);
         }
     }
 
     /// Reschedules the look at the session to this time.
-    fn look_at(&mut self, session: SessionId, at: Duration) {
-        let new = || Asked { fresh: Vec::new(), look_at: at, wait: *REPEAT.start(), after: None, flight: None };
+    fn schedule_check(&mut self, session: SessionId, at: Duration) {
+        let new = || PendingSession {
+            fresh: Vec::new(),
+            look_at: at,
+            wait: *REPEAT_DELAY.start(),
+            after: None,
+            flight: None,
+        };
         let asked = self.asked.entry(session).or_insert_with(new);
         self.schedule.remove(&(asked.look_at, session));
         asked.look_at = at;
@@ -311,7 +317,7 @@ impl Revoker {
 
     /// Returns a call with new notices, or `None` if there are none or another call to the client is in flight. This
     /// method is called again when that call completes.
-    fn fresh(&mut self, now: Duration, session: SessionId) -> Option<Call> {
+    fn call_with_unsent(&mut self, now: Duration, session: SessionId) -> Option<Call> {
         let asked = self.asked.get_mut(&session)?;
         if asked.fresh.is_empty() || asked.is_in_flight(now) {
             return None;
@@ -324,7 +330,7 @@ impl Revoker {
     fn call(&mut self, now: Duration, session: SessionId, notices: Vec<Notice>) -> Option<Call> {
         let asked = self.asked.get_mut(&session)?;
         self.last_call += 1;
-        asked.flight = Some((self.last_call, now + CALL_LOST));
+        asked.flight = Some((self.last_call, now + CALL_LOST_TIMEOUT));
         Some(Call { session, number: self.last_call, notices })
     }
 
@@ -341,7 +347,7 @@ impl Revoker {
         // Only one call may be in flight, so this page is dropped. The next look reads it again.
         if asked.is_in_flight(now) {
             let wait = asked.back_off();
-            return self.look_at(session, now + wait);
+            return self.schedule_check(session, now + wait);
         }
 
         // Revokes come last, and the other notices are too few to fill a page, so a full page ends with a revoke, and
@@ -350,8 +356,8 @@ impl Revoker {
             Some(last) if notices.len() == NOTICES_MAX => last.name().cloned(),
             _ => None,
         };
-        let wait = if asked.after.is_some() { NEXT_PAGE } else { asked.back_off() };
-        self.look_at(session, now + wait);
+        let wait = if asked.after.is_some() { NEXT_PAGE_DELAY } else { asked.back_off() };
+        self.schedule_check(session, now + wait);
 
         if !notices.is_empty() {
             let call = self.call(now, session, notices);
@@ -366,11 +372,11 @@ impl Revoker {
     }
 }
 
-impl Asked {
+impl PendingSession {
     /// Returns the delay until the next repeat, and doubles it for the one after that.
     fn back_off(&mut self) -> Duration {
         let wait = self.wait;
-        self.wait = (2 * wait).min(*REPEAT.end());
+        self.wait = (2 * wait).min(*REPEAT_DELAY.end());
         wait
     }
 

@@ -29,7 +29,7 @@ use rsm::Rejection;
 
 use super::RawTime;
 use super::answers::refusal_of;
-use super::returns::Returns;
+use super::returns::Reconnects;
 use crate::core::machine::{Machine, Op, Reply};
 
 /// Maximum number of keep-alives in one tick op. Each takes at most 20 bytes, so an op stays below
@@ -38,12 +38,12 @@ const KEEP_ALIVES_PER_OP: usize = 3_000;
 const _: () = assert!(KEEP_ALIVES_PER_OP * 20 + 100 < rsm::limits::COMMAND_MAX_BYTES);
 /// Once a visit to the replica thread has found this many notices, it stops after the current session. Such a visit
 /// takes a few ms, during which the thread does nothing else.
-const VISIT_NOTICES: usize = 16 * NOTICES_MAX;
+const NOTICES_PER_VISIT: usize = 16 * NOTICES_MAX;
 /// An answer with more notices than this counts as large: several KiB.
 pub(crate) const FEW_NOTICES: usize = 32;
 /// The answers to one keep-alive message only include revokes up to this many notices. In total they have at most twice
 /// this number, which is less than half a frame.
-const ANSWER_NOTICES: usize = 2 * NOTICES_MAX;
+const NOTICES_PER_ANSWER: usize = 2 * NOTICES_MAX;
 
 /// The ticker. Its driver uses `A` to find the sender of a keep-alive. The number of waiting keep-alives is bounded by
 /// the calls in flight on all connections.
@@ -51,10 +51,10 @@ const ANSWER_NOTICES: usize = 2 * NOTICES_MAX;
 pub struct Ticker<A> {
     /// Keep-alives for the next tick, in order of arrival.
     waiting: Vec<Waiting<A>>,
-    counting: Option<Counting>,
+    counting: Option<Timekeeping>,
     is_serving: bool,
-    returns: Returns,
-    uncommitted: Option<Uncommitted<A>>,
+    returns: Reconnects,
+    uncommitted: Option<InFlightTick<A>>,
 }
 
 #[derive(Debug)]
@@ -65,7 +65,7 @@ struct Waiting<A> {
 
 /// How time is counted while this member is the active primary.
 #[derive(Debug)]
-struct Counting {
+struct Timekeeping {
     /// The clock reading at which the next tick's elapsed time begins.
     last: RawTime,
     /// When the last tick was due.
@@ -76,15 +76,15 @@ struct Counting {
     is_idle: bool,
 }
 
-impl Counting {
+impl Timekeeping {
     fn from(now: Duration, since: RawTime) -> Self {
-        Counting { last: since, before: now, next: None, is_idle: false }
+        Timekeeping { last: since, before: now, next: None, is_idle: false }
     }
 }
 
 /// The tick in flight.
 #[derive(Debug)]
-struct Uncommitted<A> {
+struct InFlightTick<A> {
     /// Keep-alives in the op that was submitted.
     taken: Vec<Waiting<A>>,
     /// Keep-alives for the tick's remaining ops.
@@ -97,7 +97,7 @@ impl<A> Default for Ticker<A> {
             waiting: Vec::new(),
             counting: None,
             is_serving: false,
-            returns: Returns::default(),
+            returns: Reconnects::default(),
             uncommitted: None,
         }
     }
@@ -129,7 +129,7 @@ impl<A> Ticker<A> {
             Some(earlier) => since.max(earlier.last),
             None => since,
         };
-        self.counting = Some(Counting::from(now, since));
+        self.counting = Some(Timekeeping::from(now, since));
         self.is_serving = true;
         self.returns.begin_view();
     }
@@ -160,7 +160,7 @@ impl<A> Ticker<A> {
         let interval = tick_interval(shortest_lease.unwrap_or(LEASE_MIN));
         if std::mem::take(&mut counting.is_idle) {
             // Service time stood still and continues from here.
-            *counting = Counting::from(now, read_clock());
+            *counting = Timekeeping::from(now, read_clock());
         }
         let at = match counting.next {
             // The tick comes earlier if a session with a shorter lease has been opened.
@@ -190,22 +190,22 @@ impl<A> Ticker<A> {
     fn submit(&mut self, elapsed: Duration, mut taken: Vec<Waiting<A>>) -> Op {
         let rest = taken.split_off(taken.len().min(KEEP_ALIVES_PER_OP));
         let keep_alives = taken.iter().map(|waiting| (waiting.keep_alive.session, waiting.keep_alive.floor)).collect();
-        self.uncommitted = Some(Uncommitted { taken, rest });
+        self.uncommitted = Some(InFlightTick { taken, rest });
         Op::Tick { elapsed_us: u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX), keep_alives }
     }
 
     /// Called when the op in flight has been executed. Returns the keep-alives to answer, and the tick's next op to
     /// submit.
     pub fn executed(&mut self, reply: &[u8]) -> (Renewals<A>, Option<Op>) {
-        let Some(Uncommitted { taken, rest }) = self.uncommitted.take() else {
+        let Some(InFlightTick { taken, rest }) = self.uncommitted.take() else {
             return (Renewals { waiting: Vec::new(), exceptions: None }, None);
         };
         let exceptions = match Reply::decode(reply) {
             Ok(Reply::Ticked { gone, .. }) => {
-                Some(Exceptions { gone: gone.into_iter().collect(), forced: BTreeSet::new() })
+                Some(SpecialAnswers { gone: gone.into_iter().collect(), forced: BTreeSet::new() })
             }
             Ok(Reply::TickedForced { gone, forced, .. }) => {
-                Some(Exceptions { gone: gone.into_iter().collect(), forced: forced.into_iter().collect() })
+                Some(SpecialAnswers { gone: gone.into_iter().collect(), forced: forced.into_iter().collect() })
             }
             other => {
                 tracing::error!(
@@ -223,7 +223,7 @@ impl<A> Ticker<A> {
     /// Called when the op in flight has been rejected. Returns the refusals to send. After `Busy` there are none, and
     /// the next tick picks up the keep-alives.
     pub fn rejected(&mut self, rejection: Rejection) -> Vec<(A, Refusal)> {
-        let Some(Uncommitted { taken: mut all, rest }) = self.uncommitted.take() else { return Vec::new() };
+        let Some(InFlightTick { taken: mut all, rest }) = self.uncommitted.take() else { return Vec::new() };
         all.extend(rest);
         match rejection {
             Rejection::Busy => {
@@ -246,7 +246,7 @@ impl<A> Ticker<A> {
 pub struct Renewals<A> {
     waiting: Vec<Waiting<A>>,
     /// `None` if the op had an invalid reply.
-    exceptions: Option<Exceptions>,
+    exceptions: Option<SpecialAnswers>,
 }
 
 /// The notices of a session, and whether there are more.
@@ -275,16 +275,16 @@ impl Renewal {
 ///
 /// Revokes can be left out, because the revoker repeats them. A session must never be renewed without receiving its
 /// other notices (L23), so it gets no renewal if those do not fit.
-pub fn within_one_answer(
+pub fn limit_notices(
     renewals: Vec<(SessionId, Result<Renewal, Refusal>)>,
 ) -> Vec<(SessionId, Result<Renewed, Refusal>)> {
     let mut count = 0;
     let mut convert = |Renewal { stamp, notices }| {
         let (all, more) = &*notices;
-        let has_room = count + all.len() <= ANSWER_NOTICES;
+        let has_room = count + all.len() <= NOTICES_PER_ANSWER;
         let needed = all.iter().filter(|notice| has_room || !matches!(notice, Notice::Revoke { .. }));
         let notices: Vec<Notice> = needed.cloned().collect();
-        if count + notices.len() > 2 * ANSWER_NOTICES {
+        if count + notices.len() > 2 * NOTICES_PER_ANSWER {
             return Err(Refusal::Busy("this connection's sessions have too many pending notices".into()));
         }
         count += notices.len();
@@ -302,7 +302,7 @@ impl From<Renewal> for Renewed {
 
 /// Sessions whose keep-alives need a special answer.
 #[derive(Debug)]
-struct Exceptions {
+struct SpecialAnswers {
     /// Sessions that were not renewed.
     gone: BTreeSet<SessionId>,
     /// Sessions with forcibly released locks. An answer without that notice would let the client keep using them.
@@ -354,7 +354,7 @@ pub fn notices_of(machine: &Machine, sessions: &[SessionId]) -> Vec<(Vec<Notice>
         let notices = machine.revokes_of(session, NOTICES_MAX);
         count += notices.0.len();
         found.push(notices);
-        if count >= VISIT_NOTICES {
+        if count >= NOTICES_PER_VISIT {
             break;
         }
     }

@@ -83,18 +83,18 @@ pub(crate) fn reword(text: String) -> String {
 
 /// Details of a quota refusal, which a reply carries only as text.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct UsedUpQuota<'a> {
+pub(crate) struct ExceededQuota<'a> {
     pub(crate) key: &'a str,
     /// Empty for a client without an identity.
     pub(crate) owner: &'a str,
 }
 
-impl<'a> UsedUpQuota<'a> {
+impl<'a> ExceededQuota<'a> {
     /// Parses a message from [`reword`]. Returns `None` if it is not about a quota.
     pub(crate) fn parse(message: &'a str) -> Option<Self> {
         let (key, rest) = message.strip_prefix(QUOTA)?.strip_suffix(QUOTA_REACHED)?.split_once(' ')?;
         let owner = rest.split_once(" of the client ").map_or("", |(_, owner)| owner);
-        Some(UsedUpQuota { key, owner })
+        Some(ExceededQuota { key, owner })
     }
 }
 
@@ -104,16 +104,16 @@ mod tests {
     use crate::core::machine::quota_reached;
 
     #[test]
-    fn the_message_for_a_quota_gives_back_its_key_and_owner() {
+    fn key_and_owner_can_be_parsed_from_a_quota_message() {
         for owner in ["", "shop", "a of the client b is used up"] {
             let message = reword(quota_reached("lock-entries", 5, owner));
-            assert_eq!(UsedUpQuota::parse(&message), Some(UsedUpQuota { key: "lock-entries", owner }));
+            assert_eq!(ExceededQuota::parse(&message), Some(ExceededQuota { key: "lock-entries", owner }));
         }
-        assert_eq!(UsedUpQuota::parse("at most 5 sessions"), None);
+        assert_eq!(ExceededQuota::parse("at most 5 sessions"), None);
     }
 
     #[test]
-    fn each_text_gets_its_own_message_which_old_clients_leave_alone() {
+    fn each_reply_text_has_a_distinct_message_that_old_clients_do_not_reword() {
         for (pattern, message) in MESSAGES {
             let reworded = reword(pattern.replace("{}", "7"));
             assert_eq!(reworded, message.replace("{}", "7"));

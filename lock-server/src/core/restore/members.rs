@@ -21,7 +21,7 @@ use rsm::{Incarnation, MemberId, Slot, SlotState, View};
 ///
 /// `foreign` holds the lists from sources that belong to other clusters. They count like `stored`, because each restore
 /// creates another cluster, whose members may still be serving.
-pub(crate) fn first_slots(configured: &[Slot], stored: &[Slot], foreign: &[Vec<Slot>]) -> Vec<Slot> {
+pub(crate) fn initial_slots(configured: &[Slot], stored: &[Slot], foreign: &[Vec<Slot>]) -> Vec<Slot> {
     let mut slots = configured.to_vec();
     let mut lists = vec![(0..configured.len()).collect::<Vec<_>>()];
     for list in foreign.iter().map(Vec::as_slice).chain([stored]).filter(|list| shares_address(configured, list)) {
@@ -169,10 +169,10 @@ mod tests {
     }
 
     #[test]
-    fn for_all_lists_the_wait_needs_a_majority_of_each_and_of_both_together() {
+    fn the_waiting_period_needs_a_majority_of_each_member_list_and_of_their_union() {
         let ids = |set: u32| (0..6).filter(|id| (set >> id) & 1 == 1).collect::<Vec<u64>>();
         for (configured, stored) in (1..64).step_by(2).flat_map(|one| (1..64).map(move |other| (one, other))) {
-            let slots = first_slots(&absent(&ids(configured)), &voters(&ids(stored)), &[]);
+            let slots = initial_slots(&absent(&ids(configured)), &voters(&ids(stored)), &[]);
             let stored = if configured & stored == 0 { configured } else { stored };
             for joined in (1..64).step_by(2) {
                 let has_majority = |list: u32| 2 * (list & joined).count_ones() > list.count_ones();
@@ -190,7 +190,7 @@ mod tests {
         let learning = |ids| with(absent(&[1, 2, 3]), ids, SlotState::Learner);
         assert_eq!(awaited_with(learning(&[2]), &[1]), [3]);
         assert_eq!(awaited_with(learning(&[2, 3]), &[1]), [0; 0]);
-        let shrunk = first_slots(&absent(&[1, 2, 3, 4, 5]), &voters(&[1, 2, 3]), &[]);
+        let shrunk = initial_slots(&absent(&[1, 2, 3, 4, 5]), &voters(&[1, 2, 3]), &[]);
         assert_eq!(awaited_with(with(shrunk, &[2], SlotState::Learner), &[1, 4, 5]), [3]);
     }
 
@@ -198,7 +198,7 @@ mod tests {
     fn repeated_restores_keep_the_list_of_the_original_cluster() {
         let mut slots = voters(&[1, 2, 3]);
         for _ in 0..20 {
-            slots = with(first_slots(&absent(&[1, 2, 3, 4, 5]), &slots, &[]), &[1], SlotState::InSync);
+            slots = with(initial_slots(&absent(&[1, 2, 3, 4, 5]), &slots, &[]), &[1], SlotState::InSync);
             assert_eq!(awaited_with(slots.clone(), &[4, 5]), [2, 3]);
         }
     }
@@ -209,7 +209,7 @@ mod tests {
         let mut stored = voters(&[1, 2, 3]);
         stored[1].address = "elsewhere:1".into();
         stored[2].member = MemberId(9);
-        assert_eq!(first_slots(&configured, &stored, &[]), configured);
+        assert_eq!(initial_slots(&configured, &stored, &[]), configured);
     }
 
     #[test]
@@ -233,10 +233,10 @@ mod tests {
     }
 
     #[test]
-    fn the_list_of_a_cluster_that_has_grown_after_an_earlier_restore_counts() {
+    fn the_member_list_of_a_cluster_that_grew_after_an_earlier_restore_is_counted() {
         let configured = absent(&[1, 2, 3]);
         let grown = voters(&[1, 2, 3, 4, 5]);
-        let slots = first_slots(&configured, &voters(&[1, 2, 3]), std::slice::from_ref(&grown));
-        assert_eq!((slots.len(), slots), (5, first_slots(&configured, &grown, &[])));
+        let slots = initial_slots(&configured, &voters(&[1, 2, 3]), std::slice::from_ref(&grown));
+        assert_eq!((slots.len(), slots), (5, initial_slots(&configured, &grown, &[])));
     }
 }

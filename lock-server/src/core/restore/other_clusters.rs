@@ -67,7 +67,7 @@ impl Answer {
         self.cluster == cluster && self.is_active() && self.name.is_some()
     }
 
-    fn may_be_named(&self, name: &str) -> bool {
+    fn may_have_name(&self, name: &str) -> bool {
         self.name.as_ref().is_none_or(|reported| reported == name)
     }
 }
@@ -77,12 +77,12 @@ impl Answer {
 /// The name counts too, because an old backup file may come from a cluster that an earlier restore has already
 /// replaced.
 pub(crate) fn against_restore<'a>(name: &str, sources: &[ClusterId], answers: &'a [Answer]) -> Option<&'a Answer> {
-    let would_be_replaced = |answer: &Answer| sources.contains(&answer.cluster) || answer.may_be_named(name);
+    let would_be_replaced = |answer: &Answer| sources.contains(&answer.cluster) || answer.may_have_name(name);
     answers.iter().find(|answer| answer.is_active() && would_be_replaced(answer))
 }
 
 /// A member that is about to start with its data (rule 5).
-pub(crate) struct Starter<'a> {
+pub(crate) struct StartingMember<'a> {
     pub(crate) member: MemberId,
     /// Name of its cluster.
     pub(crate) name: &'a str,
@@ -92,7 +92,7 @@ pub(crate) struct Starter<'a> {
     pub(crate) configured: BTreeMap<MemberId, String>,
 }
 
-impl Starter<'_> {
+impl StartingMember<'_> {
     /// The addresses to ask. Either list may be out of date, so both are used.
     pub(crate) fn addresses(&self) -> BTreeSet<&String> {
         let stored = self.view.slots.iter().map(|slot| (&slot.member, &slot.address));
@@ -101,11 +101,11 @@ impl Starter<'_> {
     }
 
     /// The most certain answer that forbids the start.
-    pub(crate) fn obstacle<'a>(&self, answers: &'a [Answer]) -> Option<&'a Answer> {
+    pub(crate) fn blocking_answer<'a>(&self, answers: &'a [Answer]) -> Option<&'a Answer> {
         if answers.iter().any(|answer| answer.serves_in(self.view.cluster)) {
             return None;
         }
-        let forbids = |answer: &&Answer| could_serve_beside(answer, self.view) && self.is_related(answer);
+        let forbids = |answer: &&Answer| could_serve_concurrently(answer, self.view) && self.is_related(answer);
         answers.iter().filter(forbids).max_by_key(|answer| (self.is_replaced_by(answer), answer.activity))
     }
 
@@ -126,7 +126,7 @@ impl Starter<'_> {
     /// A cluster with a different name only counts where both lists expect a member, because a retired host can be
     /// reused.
     fn is_related(&self, answer: &Answer) -> bool {
-        answer.may_be_named(self.name) || (self.is_stored(&answer.address) && self.is_configured(&answer.address))
+        answer.may_have_name(self.name) || (self.is_stored(&answer.address) && self.is_configured(&answer.address))
     }
 
     fn is_stored(&self, address: &str) -> bool {
@@ -139,7 +139,7 @@ impl Starter<'_> {
 }
 
 /// Whether the answer comes from another cluster that can grant locks while a majority of this view is serving.
-fn could_serve_beside(answer: &Answer, own: &View) -> bool {
+fn could_serve_concurrently(answer: &Answer, own: &View) -> bool {
     if answer.cluster == own.cluster {
         return false;
     }
@@ -173,7 +173,7 @@ pub(crate) enum Advice {
 }
 
 /// The awaited member that is in the most active other cluster. Ties go to the lowest id.
-pub(crate) fn against_removal(own: ClusterId, awaited: &[Answer]) -> Option<RunningMember> {
+pub(crate) fn removal_blocker(own: ClusterId, awaited: &[Answer]) -> Option<RunningMember> {
     let others = awaited.iter().filter(|answer| answer.cluster != own);
     let other = others.max_by_key(|answer| (answer.activity, Reverse(answer.cluster)))?;
     let advice = match other.activity {
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_primary_of_the_same_cluster_shows_whether_a_wait_stands_still() {
+    fn only_the_same_clusters_primary_shows_whether_a_waiting_period_is_paused() {
         let backup = status(Role::Backup, None);
         // The strings are spelled out, because members of the previous version send them too.
         let standing =
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restore_is_refused_by_an_active_cluster_of_a_source_or_of_its_name() {
+    fn a_restore_is_rejected_while_a_source_cluster_or_one_with_the_same_name_is_active() {
         let is_refused = |answer| against_restore("locks", &[OWN], &[answer]).is_some();
         assert!(is_refused(answer(OWN, "renamed", Presumed)));
         assert!(is_refused(answer(OTHER, "locks", Confirmed)));
@@ -250,25 +250,25 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_is_too_old_to_be_asked_can_forbid_but_never_permit() {
+    fn a_member_too_old_to_query_can_block_but_never_allow() {
         let outdated = |cluster| Answer { name: None, listed: Vec::new(), ..answer(cluster, "", Presumed) };
         assert!(against_restore("locks", &[OWN], &[outdated(OTHER)]).is_some());
-        assert!(against_removal(OWN, &[outdated(OTHER)]).is_some());
+        assert!(removal_blocker(OWN, &[outdated(OTHER)]).is_some());
 
         let slots = vec![Slot::before_restore(MemberId(1), "listed:1".into(), Kind::Replica)];
         let own = View { number: 1, parent: 0, cluster: OWN, primary: MemberId(1), slots };
-        let starter = Starter { member: MemberId(1), name: "locks", view: &own, configured: BTreeMap::new() };
-        assert!(starter.obstacle(&[outdated(OTHER)]).is_some());
+        let starter = StartingMember { member: MemberId(1), name: "locks", view: &own, configured: BTreeMap::new() };
+        assert!(starter.blocking_answer(&[outdated(OTHER)]).is_some());
         assert!(!starter.is_replaced_by(&outdated(OTHER)));
-        assert!(starter.obstacle(&[outdated(OWN)]).is_none());
-        assert!(starter.obstacle(&[outdated(OWN), answer(OTHER, "locks", Confirmed)]).is_some());
+        assert!(starter.blocking_answer(&[outdated(OWN)]).is_none());
+        assert!(starter.blocking_answer(&[outdated(OWN), answer(OTHER, "locks", Confirmed)]).is_some());
     }
 
     #[test]
-    fn the_lowest_id_decides_only_among_restores_that_stand_still() {
+    fn the_lowest_id_breaks_ties_only_among_paused_restores() {
         let advice = |own, others: [(u128, Activity); 2]| {
             let answers = others.map(|(id, activity)| answer(ClusterId(id), "locks", activity));
-            against_removal(ClusterId(own), &answers).expect("another cluster").advice
+            removal_blocker(ClusterId(own), &answers).expect("another cluster").advice
         };
         assert_eq!(advice(1, [(2, StandsStill), (3, StandsStill)]), Advice::KeepThisRestore(ClusterId(1)));
         assert_eq!(advice(2, [(1, StandsStill), (3, StandsStill)]), Advice::KeepOtherRestore(ClusterId(1)));
@@ -285,23 +285,23 @@ mod tests {
         let view = View { number: 1, parent: 0, cluster: OWN, primary: MemberId(1), slots };
         for (own, current) in [("own:1", "stored:1"), ("moved:1", "configured:1")] {
             let configured = [(MemberId(1), own.into()), (MemberId(2), "configured:1".into())].into();
-            let starter = Starter { member: MemberId(1), name: "locks", view: &view, configured };
+            let starter = StartingMember { member: MemberId(1), name: "locks", view: &view, configured };
             assert_eq!(Vec::from_iter(starter.addresses()), ["configured:1", "stored:1"]);
             for address in starter.addresses() {
                 let named = |name| Answer { address: address.clone(), ..answer(OTHER, name, Confirmed) };
-                assert!(starter.obstacle(&[named("locks")]).is_some(), "{own} {address}");
-                assert!(starter.obstacle(&[named("unrelated")]).is_none(), "{own} {address}");
+                assert!(starter.blocking_answer(&[named("locks")]).is_some(), "{own} {address}");
+                assert!(starter.blocking_answer(&[named("unrelated")]).is_none(), "{own} {address}");
                 assert_eq!(starter.is_replaced_by(&named("locks")), address == current, "{own} {address}");
             }
         }
     }
 
     #[test]
-    fn a_start_is_refused_by_another_active_cluster_unless_the_own_one_is_active() {
+    fn another_active_cluster_blocks_a_start_unless_the_members_own_cluster_is_active() {
         let slots = vec![Slot::before_restore(MemberId(1), "listed:1".into(), Kind::Replica)];
         let own = View { number: 1, parent: 0, cluster: OWN, primary: MemberId(1), slots };
-        let starter = Starter { member: MemberId(1), name: "locks", view: &own, configured: BTreeMap::new() };
-        let found = |answers: &[Answer]| starter.obstacle(answers).map(|answer| answer.activity);
+        let starter = StartingMember { member: MemberId(1), name: "locks", view: &own, configured: BTreeMap::new() };
+        let found = |answers: &[Answer]| starter.blocking_answer(answers).map(|answer| answer.activity);
         let other = |activity| answer(OTHER, "locks", activity);
         assert_eq!(found(&[other(Inactive)]), None);
         assert_eq!(found(&[other(StandsStill)]), None);

@@ -10,10 +10,10 @@ use std::time::Duration;
 use rsm::{MemberId, Slot, StateMachine};
 
 use crate::core::machine::{Machine, Op};
-use crate::core::restore::members::{conflict, first_slots, shares_address};
+use crate::core::restore::members::{conflict, initial_slots, shares_address};
 use crate::core::restore::other_clusters::{Answer, against_restore};
 use crate::core::restore::sources::{Inheritance, Source, inherit};
-use crate::core::restore::tokens::{TokenChoice, last_op_before};
+use crate::core::restore::tokens::{TokenChoice, choose_starting_op};
 
 /// Minimum wait for a cluster that needs other members. Without a wait, nothing would hold back its sessions.
 const WAIT_MIN: Duration = Duration::from_millis(1);
@@ -162,7 +162,7 @@ fn choose_tokens(sources: &[Source], old: &Inheritance, request: &Request) -> Re
         is_small: request.small_tokens,
         is_undecided: !had_clock_tokens && !request.small_tokens && !request.clock_tokens,
     };
-    last_op_before(&known, choice, request.now_us).map_err(Refusal::Unusable)
+    choose_starting_op(&known, choice, request.now_us).map_err(Refusal::Unusable)
 }
 
 /// Returns [`Plan::members`].
@@ -172,12 +172,13 @@ fn choose_members(sources: &[Source], old: &Inheritance, request: &Request) -> R
     }
     if let Some(pair) = conflict(&request.configured, &old.members, &old.foreign_members) {
         let with_source = |slot: &Slot| {
-            let source = sources.iter().find(|source| source.lists(slot)).expect("each list comes from a source");
+            let source =
+                sources.iter().find(|source| source.contains_slot(slot)).expect("each list comes from a source");
             (slot.clone(), source.name.clone())
         };
         return Err(Refusal::Conflict(Box::new(pair.map(with_source))));
     }
-    Ok(first_slots(&request.configured, &old.members, &old.foreign_members))
+    Ok(initial_slots(&request.configured, &old.members, &old.foreign_members))
 }
 
 /// A backup file records its time. A directory does not, but clock tokens track the time of the last op to within
@@ -230,7 +231,7 @@ fn list_differences(old: &Inheritance, configured: &[Slot], members: &[Slot]) ->
     let mut warnings = Vec::new();
     // After a move all members differ, and that is not a mistake.
     if shares_address(configured, &old.members) {
-        warnings.extend(not_configured(&old.members, configured, members, false));
+        warnings.extend(unconfigured_member_warnings(&old.members, configured, members, false));
         for new in configured {
             let is_stored = old.members.iter().any(|slot| slot.member == new.member);
             if !is_stored {
@@ -242,7 +243,7 @@ fn list_differences(old: &Inheritance, configured: &[Slot], members: &[Slot]) ->
     // The members of another cluster among the sources may still be serving too.
     for list in &old.foreign_members {
         let is_unrelated = !shares_address(configured, list);
-        let lacking = not_configured(list, configured, members, is_unrelated);
+        let lacking = unconfigured_member_warnings(list, configured, members, is_unrelated);
         if !lacking.is_empty() {
             warnings.push(Warning::ForeignMembers(list.clone()));
             warnings.extend(lacking);
@@ -252,11 +253,16 @@ fn list_differences(old: &Inheritance, configured: &[Slot], members: &[Slot]) ->
 }
 
 fn had_several_members(old: &Inheritance, configured: &[Slot]) -> bool {
-    old.members.len() > 1 || first_slots(configured, &old.members, &old.foreign_members).len() > 1
+    old.members.len() > 1 || initial_slots(configured, &old.members, &old.foreign_members).len() > 1
 }
 
 /// A warning for each member of a source's `list` whose address is not configured.
-fn not_configured(list: &[Slot], configured: &[Slot], members: &[Slot], is_unrelated: bool) -> Vec<Warning> {
+fn unconfigured_member_warnings(
+    list: &[Slot],
+    configured: &[Slot],
+    members: &[Slot],
+    is_unrelated: bool,
+) -> Vec<Warning> {
     let has_address = |slots: &[Slot], old: &Slot| slots.iter().any(|slot| slot.address == old.address);
     let lacking = list.iter().filter(|old| !has_address(configured, old));
     lacking

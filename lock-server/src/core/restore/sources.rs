@@ -110,7 +110,7 @@ impl Source {
             Some(image) => State::of(&image.joined(), image.viewstamp).map_err(named)?,
             None => State::default(),
         };
-        state.follow(&old.stored.entries).map_err(named)?;
+        state.replay(&old.stored.entries).map_err(named)?;
 
         // An op's token is its position in the log plus an offset, which some ops raise. Entries that could not be
         // executed may have raised it too.
@@ -123,7 +123,7 @@ impl Source {
 
         // `lacks_memory` means that the log was kept in memory and is unavailable. Such a store only looks new.
         let is_new = !old.lacks_memory && old.highest_op == 0;
-        let problem = problem_of_store(&old, state.last.op);
+        let problem = describe_incomplete_store(&old, state.last.op);
         let members = old.stored.control.config.map(|config| (config.last.number, config.last.slots));
 
         // The entries after a gap may continue the state of another source.
@@ -146,7 +146,7 @@ impl Source {
     }
 
     /// Drops everything except the member list.
-    pub(crate) fn only_members(self) -> Source {
+    pub(crate) fn keep_only_members(self) -> Source {
         Source { state: None, token: KnownToken { token: 0, at_us: None }, ..self }
     }
 
@@ -163,7 +163,7 @@ impl Source {
     }
 
     /// Whether its member list contains exactly this entry.
-    pub(crate) fn lists(&self, slot: &Slot) -> bool {
+    pub(crate) fn contains_slot(&self, slot: &Slot) -> bool {
         self.members.as_ref().is_some_and(|(_, slots)| slots.contains(slot))
     }
 
@@ -196,7 +196,7 @@ impl Source {
 
 /// Describes what a store is missing, given that its log could be executed up to `executed_op`. Returns `None` if it is
 /// complete.
-fn problem_of_store(old: &OldStore, executed_op: u64) -> Option<String> {
+fn describe_incomplete_store(old: &OldStore, executed_op: u64) -> Option<String> {
     if old.lacks_memory {
         return Some(
             "has no state, because its member kept the state in memory; in ring mode, check --memory-dir".into(),
@@ -229,7 +229,7 @@ impl State {
     }
 
     /// Executes the entries that continue this state.
-    fn follow(&mut self, entries: &[Entry]) -> Result<(), String> {
+    fn replay(&mut self, entries: &[Entry]) -> Result<(), String> {
         let malformed = Reply::Malformed.encode();
         for entry in entries {
             if entry.previous != self.last {
@@ -394,17 +394,17 @@ fn take_states(sources: &mut [Source]) -> Result<Candidates, String> {
     for (index, source) in sources.iter_mut().enumerate() {
         let Some(mut state) = source.state.take() else { continue };
         // Clients of another cluster may be relying on their locks too.
-        found.longest_lease = found.longest_lease.max(state.machine.longest_reliance());
+        found.longest_lease = found.longest_lease.max(state.machine.longest_possible_validity());
         if source.cluster != cluster {
             continue;
         }
 
         let name = &source.name;
         let own_end = state.last;
-        state.follow(&loose_entries).map_err(|problem| format!("{name}: {problem}"))?;
+        state.replay(&loose_entries).map_err(|problem| format!("{name}: {problem}"))?;
 
         // The loose entries may have opened sessions and granted locks, so update the lease and the token.
-        found.longest_lease = found.longest_lease.max(state.machine.longest_reliance());
+        found.longest_lease = found.longest_lease.max(state.machine.longest_possible_validity());
         let last_token = state.last.op.saturating_add(state.machine.token_offset());
         source.token.token = source.token.token.max(last_token);
 
@@ -450,7 +450,7 @@ mod tests {
 
     fn source(cluster: u128, log: &[Entry]) -> Source {
         let mut state = State::default();
-        state.follow(log).expect("known ops");
+        state.replay(log).expect("known ops");
         let token = KnownToken { token: log.last().map_or(0, |entry| entry.viewstamp.op), at_us: None };
         let (state, loose_entries) = if state.last.op > 0 { (Some(state), Vec::new()) } else { (None, log.to_vec()) };
         Source {
@@ -475,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_view_beats_a_longer_log_whose_marks_and_leases_still_count() {
+    fn a_later_view_wins_over_a_longer_log_but_that_logs_marks_and_leases_still_count() {
         let common = with_job(&[], 1, "a", 1000);
         let longer = with_job(&with_job(&common, 1, "b", 9000), 1, "c", 1000);
         let later = with_job(&common, 2, "d", 1000);
@@ -520,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn the_members_are_those_of_the_latest_view_of_the_cluster_unless_the_state_is_later() {
+    fn members_come_from_the_clusters_latest_view_unless_the_state_is_newer() {
         let with_view = |view, source| {
             let slot = Slot::before_restore(rsm::MemberId(view), String::new(), Kind::Replica);
             Source { members: Some((view, vec![slot])), ..source }
@@ -538,6 +538,6 @@ mod tests {
         let viewstamp = Viewstamp { view: 1, op: 1 };
         let previous = Viewstamp::default();
         let log = [Entry { viewstamp, previous, payload: Payload::Batch(vec![vec![3, 0]]) }];
-        assert!(State::default().follow(&log).is_err_and(|line| line.contains("log entry 1 was written by")));
+        assert!(State::default().replay(&log).is_err_and(|line| line.contains("log entry 1 was written by")));
     }
 }

@@ -49,7 +49,7 @@ pub(super) struct TokenChoice {
 
 /// Returns the op after which the new cluster begins, and perhaps a warning. A fencing token is the number of the op
 /// that grants it, so all new tokens are above the result.
-pub(super) fn last_op_before(
+pub(super) fn choose_starting_op(
     sources: &[KnownToken],
     choice: TokenChoice,
     now_us: u64,
@@ -82,7 +82,7 @@ pub(super) fn last_op_before(
         );
     }
 
-    let op = if is_small { floor } else { floor.max(known).max(bound_of_lost_tokens(sources, now_us)) };
+    let op = if is_small { floor } else { floor.max(known).max(lost_token_bound(sources, now_us)) };
     // The other half of the range is for the new cluster's ops.
     if op >= TOKENS_END / 2 {
         return Err(format!(
@@ -90,11 +90,11 @@ pub(super) fn last_op_before(
              (it reads {now_us} microseconds since 1970) or --token-floor"
         ));
     }
-    Ok((op, lead_warning(op, now_us)))
+    Ok((op, ahead_of_clock_warning(op, now_us)))
 }
 
 /// Returns an upper bound on the tokens that the old cluster issued after the sources' states.
-fn bound_of_lost_tokens(sources: &[KnownToken], now_us: u64) -> u64 {
+fn lost_token_bound(sources: &[KnownToken], now_us: u64) -> u64 {
     let mut bound = now_us;
     for source in sources {
         let at_us = source.at_us.unwrap_or(now_us).min(now_us);
@@ -109,7 +109,7 @@ fn bound_of_lost_tokens(sources: &[KnownToken], now_us: u64) -> u64 {
 }
 
 /// Returns a warning if the tokens after `op` are ahead of the clock.
-fn lead_warning(op: u64, now_us: u64) -> Option<String> {
+fn ahead_of_clock_warning(op: u64, now_us: u64) -> Option<String> {
     if op.saturating_sub(now_us) <= LEAD_MAX_US {
         return None;
     }
@@ -128,19 +128,22 @@ mod tests {
     const DAY_US: u64 = 86_400_000_000;
     const PLAIN: TokenChoice = TokenChoice { floor: 0, is_small: false, is_undecided: false };
 
-    fn first(token: u64, at_us: Option<u64>, choice: TokenChoice) -> Result<(u64, String), String> {
-        let (op, warning) = last_op_before(&[KnownToken { token, at_us }], choice, NOW_US)?;
+    fn starting_op(token: u64, at_us: Option<u64>, choice: TokenChoice) -> Result<(u64, String), String> {
+        let (op, warning) = choose_starting_op(&[KnownToken { token, at_us }], choice, NOW_US)?;
         Ok((op, warning.unwrap_or_default()))
     }
 
     #[test]
     fn tokens_begin_above_the_sources_the_clock_and_the_floor() {
-        assert_eq!(first(NOW_US - 9, None, PLAIN), Ok((NOW_US, String::new())));
-        assert_eq!(first(NOW_US + 9, Some(NOW_US), PLAIN), Ok((NOW_US + 9, String::new())));
-        assert_eq!(first(NOW_US, None, TokenChoice { floor: NOW_US + 7, ..PLAIN }), Ok((NOW_US + 7, String::new())));
-        assert_eq!(last_op_before(&[], PLAIN, NOW_US), Ok((NOW_US, None)));
+        assert_eq!(starting_op(NOW_US - 9, None, PLAIN), Ok((NOW_US, String::new())));
+        assert_eq!(starting_op(NOW_US + 9, Some(NOW_US), PLAIN), Ok((NOW_US + 9, String::new())));
+        assert_eq!(
+            starting_op(NOW_US, None, TokenChoice { floor: NOW_US + 7, ..PLAIN }),
+            Ok((NOW_US + 7, String::new()))
+        );
+        assert_eq!(choose_starting_op(&[], PLAIN, NOW_US), Ok((NOW_US, None)));
         for (floor, now_us) in [(1 << 53, 1), (1, 1 << 52), (u64::MAX, 1)] {
-            let line = last_op_before(&[], TokenChoice { floor, ..PLAIN }, now_us).expect_err("no room");
+            let line = choose_starting_op(&[], TokenChoice { floor, ..PLAIN }, now_us).expect_err("no room");
             assert!(line.contains("correct this host's clock"), "{line}");
         }
     }
@@ -153,21 +156,21 @@ mod tests {
             (ahead, Some(NOW_US - DAY_US), ahead + DAY_US),
             (NOW_US - DAY_US, Some(NOW_US - 2 * DAY_US), ahead),
         ] {
-            let (op, warning) = first(token, at_us, PLAIN).expect("room");
+            let (op, warning) = starting_op(token, at_us, PLAIN).expect("room");
             assert!(op == expected && warning.contains("ahead of this host's clock"), "{op} {warning}");
         }
     }
 
     #[test]
-    fn a_host_whose_clock_is_before_the_backup_needs_a_floor() {
+    fn a_host_whose_clock_is_behind_the_backup_time_needs_a_token_floor() {
         let later = Some(NOW_US + DAY_US);
-        assert!(first(1, later, PLAIN).is_err_and(|line| line.contains("--token-floor")));
-        assert!(first(1, later, TokenChoice { floor: 9, ..PLAIN }).is_ok());
+        assert!(starting_op(1, later, PLAIN).is_err_and(|line| line.contains("--token-floor")));
+        assert!(starting_op(1, later, TokenChoice { floor: 9, ..PLAIN }).is_ok());
     }
 
     #[test]
     fn small_tokens_begin_at_a_floor_above_the_sources() {
-        let small = |floor| first(500, None, TokenChoice { floor, is_small: true, ..PLAIN });
+        let small = |floor| starting_op(500, None, TokenChoice { floor, is_small: true, ..PLAIN });
         assert_eq!(small(900), Ok((900, String::new())));
         assert!(small(499).is_err_and(|line| line.contains("at least 500")));
     }

@@ -23,7 +23,7 @@ fn each_transmission_of_a_keep_alive_is_answered_with_its_stamp_and_renews_the_l
     }
     primary.run_until(ms(1_900));
     primary.keep_alive(session);
-    assert!(primary.dies_at(session) >= ms(3_900), "not answered from memory");
+    assert!(primary.expiry_time(session) >= ms(3_900), "not answered from memory");
 }
 
 #[test]
@@ -32,7 +32,7 @@ fn leases_end_even_if_no_request_arrives() {
     let mut primary = Primary::new();
     let session = primary.open(1, 2_000);
     primary.acquire(session, "a", X);
-    let died = primary.dies_at(session);
+    let died = primary.expiry_time(session);
     assert!(died >= ms(2_000) && died <= ms(2_000 + 2 * 200 + 100), "{died:?}");
     assert!(primary.due().is_some(), "time goes on for a session that is not swept yet");
     primary.apply(&Op::Sweep);
@@ -95,7 +95,7 @@ fn a_tick_takes_all_keep_alives_in_several_ops_if_necessary() {
     let stamps: Vec<_> = (0..7_000).map(|_| primary.keep_alive(session)).collect();
     primary.run_until(ms(170));
     assert_eq!(primary.answers.iter().map(|(stamp, _)| *stamp).collect::<Vec<_>>(), stamps);
-    assert!(primary.dies_at(session) >= ms(600), "the elapsed time is in the first op alone");
+    assert!(primary.expiry_time(session) >= ms(600), "the elapsed time is in the first op alone");
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn a_tick_with_an_unknown_outcome_refuses_its_keep_alives_and_its_time_is_lost()
 }
 
 #[test]
-fn keep_alives_that_wait_when_the_member_stops_serving_are_returned() {
+fn pending_keep_alives_are_returned_when_the_member_stops_serving() {
     let mut primary = Primary::new();
     let session = primary.open(1, 500);
     let stamp = primary.keep_alive(session);
@@ -133,7 +133,7 @@ fn a_new_session_with_a_shorter_lease_makes_the_next_tick_earlier() {
 }
 
 #[test]
-fn a_dead_client_expires_even_if_fail_overs_are_more_frequent_than_its_lease() {
+fn a_dead_client_expires_even_if_failovers_are_more_frequent_than_its_lease() {
     // L8: each failover may lose the time since the last tick, and extends no lease.
     let mut primary = Primary::new();
     let session = primary.open(1, 10_000);
@@ -163,7 +163,7 @@ fn a_holder_without_a_callback_connection_gets_revokes_with_its_keep_alives() {
     assert_eq!(primary.heard(holder), []);
     primary.connected.insert(holder);
     primary.revoker.on_event(primary.now, RevokerEvent::Connected(holder));
-    primary.tell();
+    primary.deliver_notices();
     assert_eq!(primary.heard(holder).len(), 1, "and when it connects, at once");
 }
 
@@ -201,7 +201,7 @@ fn a_client_that_does_not_answer_gets_one_call_at_a_time() {
 }
 
 #[test]
-fn the_notice_of_a_grant_is_repeated_until_it_is_acknowledged_or_too_old() {
+fn a_grant_notice_is_repeated_until_it_is_acknowledged_or_too_old() {
     // L11
     let mut primary = Primary::new();
     let [holder, waiter] = [primary.open(1, 60_000), primary.open(2, 60_000)];
@@ -217,7 +217,7 @@ fn the_notice_of_a_grant_is_repeated_until_it_is_acknowledged_or_too_old() {
 }
 
 #[test]
-fn a_client_that_connects_later_gets_the_notice_of_its_grant_until_it_acknowledges() {
+fn a_client_that_connects_later_gets_its_grant_notice_until_it_acknowledges() {
     let mut primary = Primary::new();
     let [holder, waiter] = [primary.open(1, 60_000), primary.open(2, 60_000)];
     let held = token(&primary.acquire(holder, "a", X));
@@ -226,7 +226,7 @@ fn a_client_that_connects_later_gets_the_notice_of_its_grant_until_it_acknowledg
     primary.run_until(ms(1_000));
     primary.connected.insert(waiter);
     primary.retryer.on_event(primary.now, RetryerEvent::Connected(waiter));
-    primary.tell();
+    primary.deliver_notices();
     assert_eq!(primary.heard(waiter).len(), 1);
     primary.run_until(ms(20_000));
     assert_eq!(primary.heard(waiter).len(), 1);
@@ -249,7 +249,7 @@ fn after_a_failover_the_waiter_learns_of_its_grant_by_asking() {
 }
 
 #[test]
-fn a_holder_of_very_many_wanted_locks_gets_all_revokes_in_pages_and_then_again() {
+fn a_holder_of_many_contended_locks_gets_all_revokes_in_pages_and_they_are_repeated() {
     let mut primary = Primary::new();
     let [holder, waiter] = [primary.open(1, 60_000), primary.open(2, 60_000)];
     let names: Vec<_> = (0..1_300).map(|lock| format!("{lock:04}")).collect();
@@ -272,7 +272,7 @@ fn a_holder_of_very_many_wanted_locks_gets_all_revokes_in_pages_and_then_again()
 }
 
 /// Each of `holders` sessions holds all of these locks, and another session waits for them.
-fn wanted_of(holders: u128, locks: u64) -> (Primary, Vec<SessionId>) {
+fn contended_locks(holders: u128, locks: u64) -> (Primary, Vec<SessionId>) {
     let mut primary = Primary::new();
     let [wanting, holders @ ..] = &(0..=holders).map(|nonce| primary.open(nonce, 3_600_000)).collect::<Vec<_>>()[..]
     else {
@@ -288,7 +288,7 @@ fn wanted_of(holders: u128, locks: u64) -> (Primary, Vec<SessionId>) {
 
 #[test]
 fn the_notices_of_a_session_are_derived_once_for_all_its_keep_alives_in_a_tick() {
-    let (mut primary, holders) = wanted_of(1, NOTICES_MAX as u64 + 1);
+    let (mut primary, holders) = contended_locks(1, NOTICES_MAX as u64 + 1);
     let stamps: Vec<u64> = (0..256).map(|_| primary.keep_alive(holders[0])).collect();
     primary.run_until(primary.now + ms(3_000));
     assert_eq!(primary.visits, [NOTICES_MAX]);
@@ -300,7 +300,7 @@ fn the_notices_of_a_session_are_derived_once_for_all_its_keep_alives_in_a_tick()
 
 #[test]
 fn the_notices_of_very_many_sessions_are_derived_in_several_visits() {
-    let (mut primary, holders) = wanted_of(40, NOTICES_MAX as u64);
+    let (mut primary, holders) = contended_locks(40, NOTICES_MAX as u64);
     let stamps: Vec<u64> = holders.iter().map(|&holder| primary.keep_alive(holder)).collect();
     primary.run_until(primary.now + ms(3_000));
     assert_eq!(primary.visits, [16 * NOTICES_MAX, 16 * NOTICES_MAX, 8 * NOTICES_MAX]);

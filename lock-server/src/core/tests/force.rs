@@ -15,7 +15,7 @@ fn forced(text: &str, token: FencingToken) -> Notice {
 }
 
 /// A session that holds "a", and one that waits for it.
-fn held_and_wanted() -> (Primary, SessionId, SessionId, FencingToken) {
+fn holder_and_waiter() -> (Primary, SessionId, SessionId, FencingToken) {
     let mut primary = Primary::new();
     let [holder, waiter] = [primary.open(1, 2_000), primary.open(2, 60_000)];
     let held = token(&primary.acquire(holder, "a", X));
@@ -25,7 +25,7 @@ fn held_and_wanted() -> (Primary, SessionId, SessionId, FencingToken) {
 
 #[test]
 fn a_forced_lock_is_blocked_until_its_holder_confirms_with_a_release() {
-    let (mut primary, holder, waiter, held) = held_and_wanted();
+    let (mut primary, holder, waiter, held) = holder_and_waiter();
     primary.connected.insert(holder);
     let ended = ForcedGrant { session: holder, withheld_ms: Some(2_200) };
     assert_eq!(primary.force("a", held, false), [ended]);
@@ -43,8 +43,8 @@ fn a_forced_lock_is_blocked_until_its_holder_confirms_with_a_release() {
 }
 
 #[test]
-fn a_forced_lock_passes_on_after_a_lease_and_its_holder_is_told_until_it_confirms() {
-    let (mut primary, holder, waiter, held) = held_and_wanted();
+fn a_forced_lock_passes_on_after_one_lease_and_its_holder_is_notified_until_it_confirms() {
+    let (mut primary, holder, waiter, held) = holder_and_waiter();
     let at = primary.now;
     primary.force("a", held, false);
     while primary.holders("a") == [holder] {
@@ -71,7 +71,7 @@ fn a_forced_lock_passes_on_after_a_lease_and_its_holder_is_told_until_it_confirm
 
 #[test]
 fn a_forced_release_with_now_grants_the_lock_to_the_next_waiter_in_the_same_op() {
-    let (mut primary, holder, waiter, held) = held_and_wanted();
+    let (mut primary, holder, waiter, held) = holder_and_waiter();
     primary.force("a", held, false);
     let ended = ForcedGrant { session: holder, withheld_ms: None };
     assert_eq!(primary.force("a", held, true), [ended]);
@@ -84,7 +84,7 @@ fn a_forced_release_with_now_grants_the_lock_to_the_next_waiter_in_the_same_op()
 
 #[test]
 fn a_forced_release_with_the_token_of_another_grant_has_no_effect() {
-    let (mut primary, holder, _, held) = held_and_wanted();
+    let (mut primary, holder, _, held) = holder_and_waiter();
     assert_eq!(primary.force("a", FencingToken(held.0 + 1), true), []);
     assert_eq!(primary.force("b", held, true), []);
     assert_eq!(primary.holders("a"), [holder]);
@@ -129,8 +129,8 @@ fn requests_for_a_forced_grant_are_refused_and_its_acquire_is_gone() {
 }
 
 #[test]
-fn a_new_primary_continues_to_block_the_lock_and_to_tell_its_holder() {
-    let (mut primary, holder, waiter, held) = held_and_wanted();
+fn a_new_primary_keeps_blocking_the_lock_and_notifying_its_holder() {
+    let (mut primary, holder, waiter, held) = holder_and_waiter();
     primary.force("a", held, false);
     let before = primary.machine.digest();
     primary.fail_over();
@@ -150,12 +150,12 @@ fn a_new_primary_continues_to_block_the_lock_and_to_tell_its_holder() {
 #[test]
 fn a_forced_lock_is_free_when_its_holder_dies_or_closes() {
     for closes in [false, true] {
-        let (mut primary, holder, waiter, held) = held_and_wanted();
+        let (mut primary, holder, waiter, held) = holder_and_waiter();
         primary.force("a", held, false);
         if closes {
             primary.apply(&Op::Close { session: holder });
         } else {
-            primary.dies_at(holder);
+            primary.expiry_time(holder);
             primary.fail_over();
             primary.sweep();
         }
@@ -166,7 +166,7 @@ fn a_forced_lock_is_free_when_its_holder_dies_or_closes() {
 
 #[test]
 fn a_keep_alive_of_a_forced_holder_is_refused_if_the_notice_is_missing() {
-    let (mut primary, holder, waiter, held) = held_and_wanted();
+    let (mut primary, holder, waiter, held) = holder_and_waiter();
     primary.force("a", held, false);
     let stamps = [primary.keep_alive(holder), primary.keep_alive(waiter)];
     primary.now = primary.due().expect("a tick");
@@ -180,7 +180,7 @@ fn a_keep_alive_of_a_forced_holder_is_refused_if_the_notice_is_missing() {
 }
 
 #[test]
-fn a_session_with_very_many_forced_grants_is_told_all_and_further_force_is_refused() {
+fn a_session_at_the_forced_grant_limit_gets_all_notices_and_further_forcing_is_rejected() {
     let mut primary = Primary::new();
     let session = primary.open(1, 60_000);
     let mut last = FencingToken(0);

@@ -89,7 +89,7 @@ fn tick_slowly(
 }
 
 #[test]
-fn no_lease_ends_before_its_client_expects_it_over_pauses_outages_and_fail_overs() {
+fn no_lease_expires_early_across_pauses_outages_and_failovers() {
     let mut ended = 0;
     for seed in 0..RUNS {
         let (early, deaths) = run(seed, None);

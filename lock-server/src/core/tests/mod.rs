@@ -121,7 +121,7 @@ impl Primary {
         }
         self.revoker.on_event(self.now, RevokerEvent::Notices(news.notices));
         self.retryer.on_event(self.now, RetryerEvent::Granted(news.grants));
-        self.tell();
+        self.deliver_notices();
         Reply::decode(&reply).expect("replies decode")
     }
 
@@ -238,7 +238,7 @@ impl Primary {
             {
                 self.execute(op);
             }
-            self.tell();
+            self.deliver_notices();
         }
         self.now = self.now.max(end);
     }
@@ -254,7 +254,7 @@ impl Primary {
     }
 
     /// When the session dies if it sends no more keep-alives, to a resolution of 10 ms.
-    pub(crate) fn dies_at(&mut self, session: SessionId) -> Duration {
+    pub(crate) fn expiry_time(&mut self, session: SessionId) -> Duration {
         let end = self.now + Duration::from_secs(120);
         while self.machine.lives(session) && self.now < end {
             self.run_until(self.now + ms(10));
@@ -275,11 +275,11 @@ impl Primary {
         self.revoker.on_event(self.now, RevokerEvent::Stopped);
         self.retryer.on_event(self.now, RetryerEvent::Stopped);
         self.revoker.on_event(self.now, RevokerEvent::Serving);
-        self.tell();
+        self.deliver_notices();
     }
 
     /// Carries out the actions of the revoker and the retryer.
-    pub(crate) fn tell(&mut self) {
+    pub(crate) fn deliver_notices(&mut self) {
         while let Some(action) = self.revoker.next_action(self.now) {
             match action {
                 Action::WakeClients => {}

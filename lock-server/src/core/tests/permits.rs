@@ -34,7 +34,7 @@ fn l23_a_forced_permit_counts_until_its_holder_knows() {
 
 /// L35: a host with a slow clock comes between two hosts that are in the next period.
 #[test]
-fn l35_a_slow_clock_does_not_give_a_period_a_second_start() {
+fn l35_a_slow_clock_does_not_start_a_job_twice_in_one_period() {
     let mut primary = Primary::new();
     let session = primary.open(1, 60_000);
     let token = token(&primary.acquire(session, "a", X));

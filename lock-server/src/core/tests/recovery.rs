@@ -33,10 +33,10 @@ impl Primary {
 
     /// The token with which this session must recover the dead one, if it has been told to.
     pub(super) fn recovery_of(&self, session: SessionId, dead: SessionId) -> Option<RecoveryToken> {
-        self.told(session).iter().find(|told| told.session == dead).map(|told| told.token)
+        self.assigned_recoveries(session).iter().find(|told| told.session == dead).map(|told| told.token)
     }
 
-    fn told(&self, session: SessionId) -> Vec<DeadSession> {
+    fn assigned_recoveries(&self, session: SessionId) -> Vec<DeadSession> {
         let (notices, _) = self.machine.revokes_of(session, 999);
         let told = notices.into_iter().filter_map(|notice| match notice {
             Notice::Recover(dead) => Some(dead),
@@ -68,7 +68,7 @@ impl Primary {
 }
 
 /// A session that died while holding "a", one that is waiting for "a", and the group's first and second live sessions.
-fn dead_and_wanted() -> (Primary, [SessionId; 4], FencingToken) {
+fn dead_holder_and_waiter() -> (Primary, [SessionId; 4], FencingToken) {
     let mut primary = Primary::new();
     let dead = primary.open_in_group(1, 2_000);
     let waiter = primary.open(2, 3_600_000);
@@ -76,15 +76,15 @@ fn dead_and_wanted() -> (Primary, [SessionId; 4], FencingToken) {
     let held = token(&primary.acquire(dead, "a", X));
     assert_eq!(primary.acquire(waiter, "a", X), Outcome::Queued);
     primary.connected.extend(mates);
-    primary.dies_at(dead);
+    primary.expiry_time(dead);
     primary.sweep();
     (primary, [dead, waiter, mates[0], mates[1]], held)
 }
 
 #[test]
 fn l25_the_locks_of_a_dead_session_pass_on_after_a_live_session_has_recovered_it() {
-    let (mut primary, [dead, waiter, first, second], held) = dead_and_wanted();
-    assert_eq!((primary.holders("a"), primary.told(second)), (vec![dead], vec![]));
+    let (mut primary, [dead, waiter, first, second], held) = dead_holder_and_waiter();
+    assert_eq!((primary.holders("a"), primary.assigned_recoveries(second)), (vec![dead], vec![]));
     assert_eq!(primary.machine.retained_counts(), RetainedCounts { recovery: 1, ..RetainedCounts::default() });
     let right = primary.recovery_of(first, dead).expect("the lowest is told");
     let told = primary.heard(first);
@@ -99,11 +99,11 @@ fn l25_the_locks_of_a_dead_session_pass_on_after_a_live_session_has_recovered_it
     let QueryAnswer::Inspect(entry) = primary.machine.on_read(&Query::Inspect { name: name("a") }) else { panic!() };
     assert!(entry.holders[0].token > held);
     assert_eq!(primary.report(first, dead, right, Recovered), REFUSED, "it is done");
-    assert_eq!((primary.told(first), primary.machine.session_count()), (vec![], 3));
+    assert_eq!((primary.assigned_recoveries(first), primary.machine.session_count()), (vec![], 3));
 }
 
 #[test]
-fn l25_only_exclusive_locks_wait_for_the_recovery_and_acquires_of_them_queue_without_a_revoke() {
+fn l25_only_exclusive_locks_wait_for_recovery_and_their_waiters_cause_no_revoke() {
     let mut primary = Primary::new();
     let [dead, mate] = [1, 2].map(|nonce| primary.open_in_group(nonce, 3_600_000));
     let other = primary.open(3, 3_600_000);
@@ -128,7 +128,7 @@ fn l25_only_exclusive_locks_wait_for_the_recovery_and_acquires_of_them_queue_wit
 
 #[test]
 fn l25_when_the_recoverer_dies_the_next_session_gets_the_recovery_with_a_new_token() {
-    let (mut primary, [dead, waiter, first, second], _) = dead_and_wanted();
+    let (mut primary, [dead, waiter, first, second], _) = dead_holder_and_waiter();
     let right = primary.recovery_of(first, dead).expect("it is told");
     assert_eq!(primary.report(first, dead, right, Progress), ACCEPTED);
     primary.abandon(first);
@@ -144,7 +144,7 @@ fn l25_when_the_recoverer_dies_the_next_session_gets_the_recovery_with_a_new_tok
 
 #[test]
 fn l25_a_recoverer_loses_the_recovery_after_thirty_seconds_without_a_progress_report() {
-    let (mut primary, [dead, _, first, second], _) = dead_and_wanted();
+    let (mut primary, [dead, _, first, second], _) = dead_holder_and_waiter();
     let right = primary.recovery_of(first, dead).expect("it is told");
     for _ in 0..3 {
         primary.run_until(primary.now + ms(25_000));
@@ -162,19 +162,19 @@ fn l25_a_recoverer_loses_the_recovery_after_thirty_seconds_without_a_progress_re
 
 #[test]
 fn l25_after_all_sessions_have_declined_only_a_new_session_is_asked_for_a_while() {
-    let (mut primary, [dead, _, first, second], _) = dead_and_wanted();
+    let (mut primary, [dead, _, first, second], _) = dead_holder_and_waiter();
     for mate in [first, second] {
         let right = primary.recovery_of(mate, dead).expect("it is told");
         assert_eq!(primary.report(mate, dead, right, Declined), ACCEPTED);
         assert_eq!(primary.report(mate, dead, right, Recovered), REFUSED);
     }
-    assert_eq!((primary.told(first), primary.told(second)), (vec![], vec![]));
+    assert_eq!((primary.assigned_recoveries(first), primary.assigned_recoveries(second)), (vec![], vec![]));
     assert_eq!(primary.machine.retained_counts(), RetainedCounts { recoverer: 1, ..RetainedCounts::default() });
     let third = primary.open_in_group(9, 3_600_000);
     let right = primary.recovery_of(third, dead).expect("it is told at once");
     assert_eq!(primary.report(third, dead, right, Declined), ACCEPTED);
     primary.run_until(primary.now + ms(29_000));
-    assert_eq!(primary.told(first), []);
+    assert_eq!(primary.assigned_recoveries(first), []);
     primary.run_until(primary.now + ms(1_200));
     assert!(primary.recovery_of(first, dead).is_some(), "the next round");
 }
@@ -184,7 +184,7 @@ fn l25_without_a_live_session_the_recovery_waits_for_the_next_one_that_joins() {
     let mut primary = Primary::new();
     let dead = primary.open_in_group(1, 2_000);
     primary.acquire(dead, "a", X);
-    primary.dies_at(dead);
+    primary.expiry_time(dead);
     primary.sweep();
     let retained = primary.retained();
     let recovery = retained[0].recovery.as_ref().expect("it has to be recovered");
@@ -231,7 +231,7 @@ fn at_the_session_limit_only_a_client_that_can_recover_dead_sessions_is_admitted
 
 #[test]
 fn l25_a_recovery_continues_after_a_failover() {
-    let (mut primary, [dead, waiter, first, _], _) = dead_and_wanted();
+    let (mut primary, [dead, waiter, first, _], _) = dead_holder_and_waiter();
     let right = primary.recovery_of(first, dead).expect("it is told");
     let before = (primary.machine.digest(), primary.retained());
     primary.fail_over();
@@ -266,7 +266,7 @@ fn l10_a_plain_close_is_refused_if_the_session_requires_a_recovery() {
 
 #[test]
 fn l23_force_frees_a_lock_that_waits_for_a_recovery_only_if_the_operator_skips_the_recovery() {
-    let (mut primary, [dead, waiter, first, _], held) = dead_and_wanted();
+    let (mut primary, [dead, waiter, first, _], held) = dead_holder_and_waiter();
     let force = lock_protocol::ForceRelease { name: name("a"), token: held, now: true };
     assert_matches!(primary.apply(&Op::ForceRelease(force)), Reply::Refused(_));
     assert_eq!(primary.holders("a"), [dead]);
@@ -276,7 +276,7 @@ fn l23_force_frees_a_lock_that_waits_for_a_recovery_only_if_the_operator_skips_t
     let Reply::Forced(ended) = primary.apply(&free(held)) else { panic!("freed") };
     assert_eq!((ended[0].session, primary.holders("a")), (dead, vec![waiter]));
     assert_eq!(primary.report(first, dead, right, Progress), REFUSED, "nothing waits for it any longer");
-    assert_eq!((primary.retained(), primary.told(first)), (vec![], vec![]));
+    assert_eq!((primary.retained(), primary.assigned_recoveries(first)), (vec![], vec![]));
     let own = FencingToken(right.0 + 1);
     assert_eq!(primary.apply(&free(own)), Reply::Forced(vec![]), "who lives keeps what it has");
 }
@@ -288,7 +288,7 @@ fn a_retained_lock_is_free_after_both_the_lock_delay_and_the_recovery() {
         let dead = primary.open_with(1, 2_000, 20_000, true);
         let mate = primary.open_in_group(2, 3_600_000);
         primary.acquire(dead, "a", X);
-        primary.dies_at(dead);
+        primary.expiry_time(dead);
         let right = primary.recovery_of(mate, dead).expect("it is told");
         primary.run_until(primary.now + ms(if recovers_first { 10_000 } else { 21_000 }));
         primary.sweep();
@@ -302,7 +302,7 @@ fn a_retained_lock_is_free_after_both_the_lock_delay_and_the_recovery() {
 }
 
 #[test]
-fn a_session_with_very_many_recoveries_is_told_some_and_that_there_are_more() {
+fn a_session_with_many_recoveries_gets_a_partial_list_that_says_there_are_more() {
     let mut primary = Primary::new();
     let mate = primary.open_in_group(1, 3_600_000);
     let dead: Vec<SessionId> = (0..=RECOVERIES_MAX as u128)
@@ -336,11 +336,11 @@ fn l25_a_session_that_held_only_shared_locks_needs_no_recovery() {
             primary.ask(reader, Command::Downgrade { name: name(text), token });
         }
         if dies {
-            primary.dies_at(reader);
+            primary.expiry_time(reader);
         } else {
             assert_eq!(primary.apply(&Op::Close { session: reader }), Reply::Closed, "nothing was to be flushed");
         }
-        assert_eq!((primary.told(mate), primary.retained()), (vec![], vec![]));
+        assert_eq!((primary.assigned_recoveries(mate), primary.retained()), (vec![], vec![]));
         primary.sweep();
         assert_eq!((primary.holders("a"), primary.machine.session_count()), (vec![], 1));
     }
@@ -352,7 +352,7 @@ fn l23_a_forced_lock_waits_for_the_recovery_if_its_holder_dies() {
     let [dead, mate] = [(1, 2_000), (2, 3_600_000)].map(|(nonce, lease_ms)| primary.open_in_group(nonce, lease_ms));
     let held = token(&primary.acquire(dead, "a", X));
     assert_eq!(primary.force("a", held, false).len(), 1);
-    primary.dies_at(dead);
+    primary.expiry_time(dead);
     primary.sweep();
     assert_eq!(primary.holders("a"), [dead], "what it left half done is there all the same");
     let force = lock_protocol::ForceRelease { name: name("a"), token: held, now: true };

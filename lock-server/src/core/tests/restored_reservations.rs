@@ -9,7 +9,7 @@ use crate::core::machine::{Machine, Op, Reply};
 /// L44: the old cluster guaranteed a lock after the backup, and another holder immediately asks the restored cluster
 /// for it.
 #[test]
-fn l44_a_restored_cluster_does_not_promise_a_lock_twice() {
+fn l44_a_restored_cluster_does_not_guarantee_a_lock_twice() {
     let mut old = Machine::default();
     assert!(is_guaranteed(&mut old, "kept", "alice"));
     let backup = old.snapshot();

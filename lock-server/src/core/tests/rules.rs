@@ -8,7 +8,7 @@ use crate::core::machine::Op;
 
 /// L1: the primary is paused for 8 s. A keep-alive sent during the pause arrives before the next tick.
 #[test]
-fn l1_a_keep_alive_that_is_sent_in_a_pause_gets_its_whole_lease() {
+fn l1_a_keep_alive_sent_during_a_pause_gets_a_full_lease() {
     let mut primary = Primary::new();
     let session = primary.open(1, 500);
     primary.run_renewing(ms(1_000), &[session]);
@@ -18,7 +18,7 @@ fn l1_a_keep_alive_that_is_sent_in_a_pause_gets_its_whole_lease() {
     let sent = primary.now;
     primary.now += ms(200);
     primary.run_until(primary.now);
-    assert!(primary.dies_at(session) >= sent + ms(500));
+    assert!(primary.expiry_time(session) >= sent + ms(500));
 }
 
 #[test]
@@ -28,13 +28,13 @@ fn l1_a_lease_lasts_as_long_as_its_client_expects() {
     primary.run_renewing(ms(3_000), &[session]);
     primary.keep_alive(session);
     let sent = primary.now;
-    assert!(primary.dies_at(session) >= sent + ms(2_000));
+    assert!(primary.expiry_time(session) >= sent + ms(2_000));
 }
 
 /// L4: another member serves for a minute, and renews the session at the end. Then this member is
 /// primary again.
 #[test]
-fn l4_the_time_of_another_primary_counts_once() {
+fn l4_time_under_another_primary_is_counted_once() {
     let mut primary = Primary::new();
     let session = primary.open(1, 2_000);
     primary.run_renewing(ms(1_000), &[session]);
@@ -43,7 +43,7 @@ fn l4_the_time_of_another_primary_counts_once() {
     primary.apply(&Op::Tick { elapsed_us: 0, keep_alives: vec![(session, RequestNumber(1))] });
     let renewed = primary.now;
     primary.ticker.begin(primary.now, primary.reading());
-    assert!(primary.dies_at(session) >= renewed + ms(2_000));
+    assert!(primary.expiry_time(session) >= renewed + ms(2_000));
 }
 
 /// L4: there is no quorum for 20 s. This shortens a lease of 10 s by at most two tick caps of 1 s.
@@ -57,7 +57,7 @@ fn l4_an_outage_does_not_end_a_lease() {
     primary.now += ms(20_000);
     primary.execute(op);
     let healed = primary.now;
-    assert!(primary.dies_at(session) >= healed + ms(10_000 - 2 * 1_000 - 500));
+    assert!(primary.expiry_time(session) >= healed + ms(10_000 - 2 * 1_000 - 500));
 }
 
 /// L1: a keep-alive arrives while a tick is in flight.
@@ -79,7 +79,7 @@ fn l7_a_keep_alive_does_not_revive_a_dead_session() {
     let mut primary = Primary::new();
     let session = primary.open(1, 500);
     primary.run_until(primary.now);
-    primary.dies_at(session);
+    primary.expiry_time(session);
     let stamp = primary.keep_alive(session);
     primary.run_until(primary.now + ms(200));
     assert!(!primary.answer_to(stamp).is_some_and(Result::is_ok));
@@ -92,7 +92,7 @@ fn l7_a_dead_waiter_is_not_granted_the_lock() {
     let [holder, dying] = [primary.open(1, 60_000), primary.open(2, 500)];
     let held = token(&primary.acquire(holder, "a", X));
     primary.acquire(dying, "a", X);
-    primary.dies_at(dying);
+    primary.expiry_time(dying);
     primary.release(holder, "a", held);
     assert_ne!(primary.holders("a"), [dying]);
 }
@@ -155,7 +155,7 @@ fn l11_a_repeated_acquire_is_no_longer_queued_after_its_grant() {
 
 /// L12: a cancel overtakes its acquire.
 #[test]
-fn l12_an_acquire_that_its_cancel_overtook_is_not_granted() {
+fn l12_an_acquire_overtaken_by_its_cancel_is_not_granted() {
     let mut primary = Primary::new();
     let session = primary.open(1, 60_000);
     primary.number(session, 1, 2, Command::Cancel { name: name("a"), acquire: RequestNumber(1) });
@@ -197,7 +197,7 @@ fn a_reader_does_not_overtake_a_waiting_writer() {
 
 /// A lock is free between two grants.
 #[test]
-fn tokens_rise_although_the_lock_was_free() {
+fn tokens_keep_increasing_after_the_lock_was_free() {
     let mut primary = Primary::new();
     let session = primary.open(1, 60_000);
     let first = token(&primary.acquire(session, "a", X));
@@ -207,7 +207,7 @@ fn tokens_rise_although_the_lock_was_free() {
 
 /// Two sessions hold a lock shared, and one of them asks for an upgrade.
 #[test]
-fn l15_a_reader_cannot_upgrade_beside_another_reader() {
+fn l15_a_reader_cannot_upgrade_while_another_reader_holds_the_lock() {
     let mut primary = Primary::new();
     let [writer, reader] = [1, 2].map(|nonce| primary.open(nonce, 60_000));
     let token = token(&primary.acquire(writer, "a", S));
@@ -275,7 +275,7 @@ fn l16_a_new_primary_sends_the_revokes_of_the_old_one() {
     primary.connected.insert(holder);
     primary.revoker.on_event(primary.now, crate::core::primary::RevokerEvent::Connected(holder));
     primary.run_renewing(primary.now + ms(5_000), &[holder, waiter]);
-    assert_ne!(told(&primary, holder, held), 0);
+    assert_ne!(revoke_count(&primary, holder, held), 0);
 }
 
 /// L16: the call that carries a revoke is lost.
@@ -288,12 +288,12 @@ fn l16_a_lost_revoke_is_repeated() {
     let held = token(&primary.acquire(holder, "a", X));
     primary.acquire(waiter, "a", X);
     primary.run_renewing(primary.now + ms(5_000), &[holder, waiter]);
-    assert!(told(&primary, holder, held) >= 2);
+    assert!(revoke_count(&primary, holder, held) >= 2);
 }
 
 /// A lock is released after a snapshot has begun, before the snapshot reaches it.
 #[test]
-fn a_snapshot_in_parts_shows_no_later_change() {
+fn an_incremental_snapshot_shows_no_later_changes() {
     let mut primary = Primary::new();
     let session = primary.open(1, 60_000);
     primary.acquire(session, "a", X);
@@ -319,11 +319,11 @@ fn a_revoke_names_the_grant_of_its_own_session() {
     primary.acquire(second, "a", S);
     primary.acquire(writer, "a", X);
     primary.run_until(primary.now + ms(5_000));
-    assert_ne!(told(&primary, first, held), 0);
+    assert_ne!(revoke_count(&primary, first, held), 0);
 }
 
 /// How many times the holder was asked to give up this grant, by a call or a keep-alive response.
-fn told(primary: &Primary, session: SessionId, grant: FencingToken) -> usize {
+fn revoke_count(primary: &Primary, session: SessionId, grant: FencingToken) -> usize {
     let renewed = primary.answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
     let notices = renewed.flat_map(|renewed| renewed.notices.clone()).chain(primary.heard(session));
     notices.filter(|notice| matches!(notice, Notice::Revoke { token, .. } if *token == grant)).count()
@@ -337,7 +337,7 @@ fn assert_lock_is_retained(open: fn(&mut Primary) -> SessionId) {
     let waiter = primary.open(2, 60_000);
     primary.acquire(dead, "a", X);
     primary.acquire(waiter, "a", X);
-    primary.dies_at(dead);
+    primary.expiry_time(dead);
     primary.sweep();
     assert_ne!(primary.holders("a"), [waiter]);
 }
@@ -359,7 +359,7 @@ fn l25_a_late_recovery_report_frees_no_lock() {
     let [dead, first, _second] =
         [(1, 500), (2, 60_000), (3, 60_000)].map(|(nonce, lease_ms)| primary.open_in_group(nonce, lease_ms));
     primary.acquire(dead, "a", X);
-    primary.dies_at(dead);
+    primary.expiry_time(dead);
     let token = primary.recovery_of(first, dead).expect("it is told");
     primary.report(first, dead, token, RecoveryStep::Declined);
     primary.report(first, dead, token, RecoveryStep::Recovered);

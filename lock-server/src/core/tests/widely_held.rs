@@ -39,7 +39,7 @@ fn each_holder_of_a_widely_held_lock_is_asked_at_once_and_again_until_it_release
 }
 
 #[test]
-fn all_revokes_are_found_even_if_events_are_lost_all_the_time() {
+fn all_revokes_are_found_even_if_events_are_constantly_lost() {
     let mut revoker = Revoker::default();
     revoker.on_event(ms(0), RevokerEvent::Lost);
     let mut found = Vec::new();

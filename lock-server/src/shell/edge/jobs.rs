@@ -62,7 +62,7 @@ impl Service {
         // Only the primary knows the cluster's time.
         self.edge.wait_for_primary().await;
         self.edge.check_serving()?;
-        check_lead(mark.period, self.edge.handle.agreed_time())
+        check_not_too_far_ahead(mark.period, self.edge.handle.agreed_time())
     }
 
     async fn begin(&self, run: BeginRun) -> Result<Begun, Refusal> {
@@ -70,7 +70,7 @@ impl Service {
         let quota = self.caller.quota().marks;
         let time_ms = u64::try_from(self.edge.handle.agreed_time().as_millis()).unwrap_or(u64::MAX);
         let reply = self.submit_one(Op::BeginRunAt { run, owner, quota, time_ms }).await?;
-        Ok(self.visible(answers::begun(&reply)?))
+        Ok(self.redact_runner(answers::begun(&reply)?))
     }
 
     async fn record(&self, session: SessionId, op: Op) -> Result<bool, Refusal> {
@@ -79,7 +79,7 @@ impl Service {
     }
 
     /// Hides who ran the job, unless the client may list it.
-    fn visible(&self, mut begun: Begun) -> Begun {
+    fn redact_runner(&self, mut begun: Begun) -> Begun {
         let taken = if let Marked::Taken(mark) = &mut begun.marked { Some(mark) } else { None };
         for mark in taken.into_iter().chain(begun.latest.as_mut().map(|job| &mut job.run)) {
             if self.caller.may(Action::List, mark.name.as_str()).is_err() {
@@ -104,7 +104,7 @@ fn check_schedule(schedule: &Schedule) -> Result<(), Refusal> {
 }
 
 /// Rejects a period that begins too far in the future, since its mark would suppress all runs until then.
-fn check_lead(period: Period, now: Duration) -> Result<(), Refusal> {
+fn check_not_too_far_ahead(period: Period, now: Duration) -> Result<(), Refusal> {
     let lead = Duration::from_millis(period.from_ms()).saturating_sub(now);
     if lead > PERIOD_LEAD_MAX {
         return Err(Refusal::Invalid(format!(

@@ -40,7 +40,7 @@ use crate::shell::backup::Backups;
 use crate::shell::bindings::Bindings;
 use crate::shell::callbacks::Callbacks;
 use crate::shell::edge::access::{Access, Caller};
-use crate::shell::edge::limits::seats::{RETURN_TIME, Seat, Seats};
+use crate::shell::edge::limits::seats::{RECONNECT_WINDOW, Seat, Seats};
 use crate::shell::edge::limits::shares::ConnectionShare;
 use crate::shell::edge::limits::usage::Resources;
 use crate::shell::edge::owners::CertificateNames;
@@ -97,7 +97,7 @@ pub(crate) struct Edge {
 }
 
 /// State shared by the calls on one connection.
-struct Visitor {
+struct ConnectionState {
     edge: Arc<Edge>,
     caller: Caller,
     /// The names in the client's certificate. `None` without TLS.
@@ -112,9 +112,9 @@ struct Visitor {
     presence: watch::Receiver<()>,
 }
 
-impl Visitor {
+impl ConnectionState {
     /// Aborts a wait when the client disconnects. Otherwise the connection would keep its seat and its watches.
-    async fn while_present<T>(&self, wait: impl Future<Output = Result<T, Refusal>>) -> Result<T, Refusal> {
+    async fn while_connected<T>(&self, wait: impl Future<Output = Result<T, Refusal>>) -> Result<T, Refusal> {
         let mut presence = self.presence.clone();
         tokio::select! {
             biased;
@@ -128,7 +128,7 @@ impl Visitor {
     /// would cost a handshake if the member is merely slow.
     async fn hold_answer_while_stuck(&self) {
         let Edge { members, handle, .. } = &*self.edge;
-        drop(self.while_present(members.wait_while_stuck(handle).map(Ok)).await);
+        drop(self.while_connected(members.wait_while_stuck(handle).map(Ok)).await);
     }
 }
 
@@ -170,17 +170,27 @@ impl Clients for Edge {
         // tasks, so a client gains nothing from more connections. Without TLS, each connection has its own limit.
         let connection = connection.with_read_share(share.reads());
         let watcher = Watcher::new(&self.watches);
-        // `present` is dropped when the client disconnects, which aborts the waits in `Visitor::while_present`.
+        // `present` is dropped when the client disconnects, which aborts the waits in `Visitor::while_connected`.
         let (present, presence) = watch::channel(());
         // Once the connection has a session, `seat` counts it towards the limit on such connections. `rounds` passes
         // its ops to the replica in batches, and `mailbox` keeps its notices until the client fetches them.
         let edge = Arc::clone(self);
         let seat = Arc::new(self.seats.seat());
-        let rounds = self.rounds.of_this_thread(&self.handle);
+        let rounds = self.rounds.for_current_thread(&self.handle);
         let (listed, closed_as_spare) = self.resources.spares.list(Arc::clone(&seat));
         let mailbox = Arc::default();
-        let visitor =
-            Arc::new(Visitor { edge, caller, names, refusals, rounds, presence, seat, mailbox, share, watcher });
+        let visitor = Arc::new(ConnectionState {
+            edge,
+            caller,
+            names,
+            refusals,
+            rounds,
+            presence,
+            seat,
+            mailbox,
+            share,
+            watcher,
+        });
 
         // Fast path: a submission whose checks do not have to wait is submitted as soon as it is read, without a
         // handler. It does not count as a call in flight, so it needs a seat, which keeps the connection from being
@@ -234,7 +244,7 @@ impl Clients for Edge {
     fn refresh(&self, all: bool) {
         self.watches.remove_idle();
         match &self.access {
-            Some(access) if all => access.read_again(),
+            Some(access) if all => access.force_reload(),
             Some(access) => access.refresh(),
             None => {}
         }
@@ -270,10 +280,10 @@ impl Edge {
 
     /// Number of sessions that existed when this member became the active primary, for as long as they may still
     /// reconnect.
-    fn earlier_sessions(&self) -> usize {
+    fn inherited_sessions(&self) -> usize {
         let serving = self.pulse.borrow().serving;
         serving
-            .filter(|serving| RawTime::now().since(serving.since) < RETURN_TIME)
+            .filter(|serving| RawTime::now().since(serving.since) < RECONNECT_WINDOW)
             .map_or(0, |serving| serving.sessions)
     }
 
@@ -287,7 +297,7 @@ impl Edge {
         if self.is_owner(session, names) {
             return Ok(());
         }
-        if let Some(refusal) = self.refusal_now() {
+        if let Some(refusal) = self.not_serving_refusal() {
             return Err(refusal);
         }
         let look = move |application: &mut LockApplication| application.machine().has_ended(session);
@@ -308,14 +318,14 @@ impl Edge {
 
     /// Rejects a request unless this member is the active primary.
     fn check_serving(&self) -> Result<(), Refusal> {
-        match self.refusal_now() {
+        match self.not_serving_refusal() {
             Some(refusal) => Err(refusal),
             None => Ok(()),
         }
     }
 
     /// The refusal for a request that needs an active primary, or `None` if this member is one.
-    fn refusal_now(&self) -> Option<Refusal> {
+    fn not_serving_refusal(&self) -> Option<Refusal> {
         self.pulse.borrow().serving.is_none().then(|| not_serving(&self.handle))
     }
 }

@@ -9,17 +9,17 @@ use super::Edge;
 
 /// How long a request waits for the next primary at most. This is shorter than most clients' dial timeout, which is one
 /// second or a fifth of the lease. A client that knows many servers gives up sooner.
-const NEXT_PRIMARY_MAX: Duration = Duration::from_millis(800);
+const NEXT_PRIMARY_WAIT_MAX: Duration = Duration::from_millis(800);
 /// The wait is at most the shortest lease divided by this number.
-const NEXT_PRIMARY_PART: u32 = 10;
+const NEXT_PRIMARY_LEASE_DIVISOR: u32 = 10;
 /// The same two limits for an attach, whose client asks the other members in the meantime. They match how long it
 /// trusts a new connection (L32).
-const ATTACH_MAX: Duration = Duration::from_secs(3);
-const ATTACH_PART: u32 = 5;
+const ATTACH_WAIT_MAX: Duration = Duration::from_secs(3);
+const ATTACH_LEASE_DIVISOR: u32 = 5;
 /// Maximum wait for the next view while the primary appears healthy.
-const NEXT_VIEW_MAX: Duration = Duration::from_millis(100);
+const NEXT_VIEW_WAIT_MAX: Duration = Duration::from_millis(100);
 /// A backup does not wait for the next view if its view is younger than this.
-const NEW_VIEW: Duration = Duration::from_secs(1);
+const NEW_VIEW_AGE: Duration = Duration::from_secs(1);
 
 impl Edge {
     /// Holds an attach until this member can serve it, or can point to a primary that it is still hearing from. A
@@ -36,7 +36,7 @@ impl Edge {
             self.wait_for_next_view().await;
             let mut changes = self.handle.status_changes();
             let known = changes.wait_for(|status| {
-                let trusts_view = status.serving || self.handle.view_age() < NEW_VIEW;
+                let trusts_view = status.serving || self.handle.view_age() < NEW_VIEW_AGE;
                 (status.serving && status.is_primary) || (trusts_view && self.has_other_primary(status))
             });
             drop(known.await);
@@ -46,16 +46,16 @@ impl Edge {
 
     /// Whether this member has not heard from its view's primary, and that view is not new. The member may be cut off,
     /// so it must not send clients to that primary, where the clients of a large cluster would wait for a long time.
-    pub(super) fn misses_primary(&self) -> bool {
-        self.pulse.borrow().serving.is_none() && !self.handle.status().serving && self.handle.view_age() >= NEW_VIEW
+    pub(super) fn is_primary_silent(&self) -> bool {
+        self.pulse.borrow().serving.is_none() && !self.handle.status().serving && self.handle.view_age() >= NEW_VIEW_AGE
     }
 
     async fn wait_for_next_view(&self) {
         let view = self.view();
-        if self.handle.view_age() >= NEW_VIEW && self.has_other_primary(&self.handle.status()) {
+        if self.handle.view_age() >= NEW_VIEW_AGE && self.has_other_primary(&self.handle.status()) {
             let mut changes = self.handle.status_changes();
             let next = changes.wait_for(|status| status.view.as_ref().is_some_and(|next| next.number > view));
-            drop(tokio::time::timeout(NEXT_VIEW_MAX.min(self.wait_limit() / 2), next).await);
+            drop(tokio::time::timeout(NEXT_VIEW_WAIT_MAX.min(self.wait_limit() / 2), next).await);
         }
     }
 
@@ -83,11 +83,11 @@ impl Edge {
     /// Maximum wait for the next primary.
     fn wait_limit(&self) -> Duration {
         let lease = self.pulse.borrow().shortest_lease;
-        lease.map_or(NEXT_PRIMARY_MAX, |lease| NEXT_PRIMARY_MAX.min(lease / NEXT_PRIMARY_PART))
+        lease.map_or(NEXT_PRIMARY_WAIT_MAX, |lease| NEXT_PRIMARY_WAIT_MAX.min(lease / NEXT_PRIMARY_LEASE_DIVISOR))
     }
 
     fn attach_limit(&self) -> Duration {
         let lease = self.pulse.borrow().shortest_lease;
-        lease.map_or(ATTACH_MAX, |lease| ATTACH_MAX.min(lease / ATTACH_PART))
+        lease.map_or(ATTACH_WAIT_MAX, |lease| ATTACH_WAIT_MAX.min(lease / ATTACH_LEASE_DIVISOR))
     }
 }

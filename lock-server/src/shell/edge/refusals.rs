@@ -9,7 +9,7 @@ use lock_protocol::{Outcome, Refusal};
 use parking_lot::Mutex;
 
 use super::access::Caller;
-use crate::core::primary::wording::UsedUpQuota;
+use crate::core::primary::wording::ExceededQuota;
 use crate::shell::metrics::Counters;
 
 /// Each identity gets at most one log line per period, so that no client can fill the disk or drown out another.
@@ -35,7 +35,7 @@ impl Refusals {
     pub(super) fn answer<T>(&self, answer: Result<T, Refusal>) -> Result<T, Refusal> {
         match &answer {
             Err(Refusal::Denied(reason)) => self.log(reason),
-            Err(Refusal::Invalid(reason)) if UsedUpQuota::parse(reason).is_some() => self.log(reason),
+            Err(Refusal::Invalid(reason)) if ExceededQuota::parse(reason).is_some() => self.log(reason),
             _ => {}
         }
         self.counters.answer(answer).map_err(|refusal| self.hide_hint_if_forwarded(refusal))
@@ -46,7 +46,7 @@ impl Refusals {
         self.counters.outcomes(outcomes);
         let reason = outcomes.iter().find_map(|outcome| match outcome {
             Outcome::Denied { reason } => Some(reason),
-            Outcome::LimitReached { limit } if UsedUpQuota::parse(limit).is_some() => Some(limit),
+            Outcome::LimitReached { limit } if ExceededQuota::parse(limit).is_some() => Some(limit),
             _ => None,
         });
         if let Some(reason) = reason {
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_identity_gets_one_line_in_a_period_and_all_together_a_limited_number() {
+    fn log_lines_per_period_are_limited_to_one_per_identity_and_capped_overall() {
         let log = RefusalLog::default();
         let now = Instant::now();
         assert_eq!(["a", "a", "b"].map(|identity| log.admits(identity, now)), [true, false, true]);

@@ -17,7 +17,7 @@ use lock_protocol::{
 use tokio::sync::oneshot;
 use tracing::Span;
 
-use super::Visitor;
+use super::ConnectionState;
 use super::limits::shares::Lane;
 use super::rounds::Replies;
 use super::service::Service;
@@ -29,7 +29,7 @@ use crate::core::primary::{answers, commands};
 type Wait = BoxFuture<'static, ()>;
 
 /// A submission that has been read.
-struct Arrived {
+struct ReceivedSubmission {
     submission: Submission,
     at: Instant,
     /// Number of acquires in it.
@@ -45,7 +45,7 @@ struct Ops {
     frees: bool,
 }
 
-impl Visitor {
+impl ConnectionState {
     /// Whether this submission passes [`Service::check`] without waiting or being rejected.
     pub(super) fn is_ready_for(&self, submission: &Submission) -> bool {
         self.edge.pulse.borrow().serving.is_some()
@@ -63,7 +63,7 @@ impl Visitor {
         self.submit_checked(self.on_arrival(submission, call), &Tickets::default(), respond)
     }
 
-    fn on_arrival(&self, submission: Submission, call: &Span) -> Arrived {
+    fn on_arrival(&self, submission: Submission, call: &Span) -> ReceivedSubmission {
         let edge = &self.edge;
         let Submission { session, requests, .. } = &submission;
         edge.keep_alives.hear();
@@ -71,14 +71,14 @@ impl Visitor {
         let span =
             tracing::debug_span!(parent: call, "submit", %session, requests = requests.len(), view = edge.view());
         let acquires = edge.counters.commands(requests.iter().map(|request| &request.command));
-        Arrived { submission, at: Instant::now(), acquires, span }
+        ReceivedSubmission { submission, at: Instant::now(), acquires, span }
     }
 
     /// Applies the access rules, and adds the ops to a round. `respond` gets an outcome for every request, including
     /// denied ones. If there is no room for the ops yet, returns a wait that the caller must poll.
     fn submit_checked(
         self: &Arc<Self>,
-        Arrived { mut submission, at, acquires, span }: Arrived,
+        ReceivedSubmission { mut submission, at, acquires, span }: ReceivedSubmission,
         tickets: &Tickets,
         respond: impl FnOnce(Result<Vec<Outcome>, Refusal>) + Send + 'static,
     ) -> Option<Wait> {
@@ -88,7 +88,7 @@ impl Visitor {
 
         let refusals = Arc::clone(&self.refusals);
         self.join_round(ops, move |replies| {
-            let outcomes = replies.and_then(answers::outcomes).map(|executed| after_withdrawals(denied, executed));
+            let outcomes = replies.and_then(answers::outcomes).map(|executed| merge_denied_outcomes(denied, executed));
             if let Ok(outcomes) = &outcomes {
                 refusals.outcomes(outcomes);
                 refusals.counters.acquired(acquires, at.elapsed());
@@ -122,7 +122,7 @@ impl Visitor {
         Ops { lane, commands, frees }: Ops,
         then: impl FnOnce(Result<Replies, Refusal>) + Send + 'static,
     ) -> Option<Wait> {
-        if let Some(room) = self.share.room_now(lane, &commands) {
+        if let Some(room) = self.share.try_reserve_room(lane, &commands) {
             self.rounds.join(commands, room, |replies| then(Ok(replies)));
             return None;
         }
@@ -225,7 +225,7 @@ fn deny_tickets_as_names(requests: &mut [Request], denied: &mut [Option<Outcome>
 }
 
 /// A denied acquire that was granted earlier keeps its grant, because the client may already be using it.
-fn after_withdrawals(denied: Vec<Option<Outcome>>, executed: Vec<Outcome>) -> Vec<Outcome> {
+fn merge_denied_outcomes(denied: Vec<Option<Outcome>>, executed: Vec<Outcome>) -> Vec<Outcome> {
     let both = denied.into_iter().zip(executed);
     let outcomes = both.map(|(denial, outcome)| match denial {
         Some(denial) if outcome == Outcome::Gone => denial,

@@ -44,7 +44,7 @@ impl Service {
 
         let answer = match call {
             ReservationCall::Take(take)
-                if take.take_over != TakeOver::Never && self.caller.takes_over_only_its_own() =>
+                if take.take_over != TakeOver::Never && self.caller.may_take_over_only_own() =>
             {
                 self.take_over_own(take).await?
             }
@@ -88,7 +88,7 @@ impl Service {
             return self.submit_reservation(Lane::Acquire, ReservationCall::Take(take), None).await;
         };
         if old.identity != self.caller.identity() {
-            return Err(self.caller.foreign_take_over(&old));
+            return Err(self.caller.deny_foreign_take_over(&old));
         }
 
         // A take-over within one identity is the only way to get a new reservation without more lock entries, so a
@@ -112,7 +112,7 @@ impl Service {
             }
             self.caller.may(Action::Reserve, name)?;
             self.caller.may(Action::Acquire, name)?;
-            if take.take_over != TakeOver::Never && !self.caller.takes_over_only_its_own() {
+            if take.take_over != TakeOver::Never && !self.caller.may_take_over_only_own() {
                 self.caller.may(Action::ForceRelease, name)?;
             }
         }

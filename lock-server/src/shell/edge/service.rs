@@ -22,30 +22,30 @@ use rsm::{Change, ChangeError, Kind, MemberId};
 use rsm_service::{Call, TurnedAway};
 use tarpc::context::Context;
 
-use super::Visitor;
+use super::ConnectionState;
 use crate::core::machine::Op;
 use crate::core::primary::answers;
 use crate::shell::activity::activity;
-use crate::shell::admission::Obstacle;
+use crate::shell::admission::RejectionReason;
 use crate::shell::edge::access::{Action, check_size};
 use crate::shell::metrics::Request;
 use crate::shell::watches::{Collected, Kind as WatchKind, WatchCall, Watchers};
 
 /// Maximum number of sessions for a client that no access rule allows to do anything. It gets a few, because older
 /// clients report a denied acquire as such, but report a denied open as an outage.
-const SESSIONS_WITHOUT_RIGHTS: u64 = 16;
+const UNPRIVILEGED_SESSIONS_MAX: u64 = 16;
 
 /// The handler for one request.
 #[derive(Clone)]
 pub(super) struct Service {
-    pub(super) visitor: Arc<Visitor>,
+    pub(super) visitor: Arc<ConnectionState>,
     pub(super) call: Call,
 }
 
 impl Deref for Service {
-    type Target = Visitor;
+    type Target = ConnectionState;
 
-    fn deref(&self) -> &Visitor {
+    fn deref(&self) -> &ConnectionState {
         &self.visitor
     }
 }
@@ -110,7 +110,7 @@ impl LockService for Service {
 
     async fn query(self, _: Context, query: Query) -> Result<QueryAnswer, Refusal> {
         let work = async {
-            self.caller.may_ask(&query)?;
+            self.caller.may_query(&query)?;
             self.call.large.take().await;
             let _turn = self.query_turn().await;
             answers::answer(&self.submit_one(Op::Read(query)).await?)
@@ -162,7 +162,8 @@ impl LockService for Service {
         self.edge.counters.request(Request::Status);
         let mut status = self.edge.members.status(&self.edge.handle);
 
-        let mut obstacle = Obstacle::find(&self.edge.pulse.borrow(), &self.edge.handle.status(), &self.edge.seats);
+        let mut obstacle =
+            RejectionReason::find(&self.edge.pulse.borrow(), &self.edge.handle.status(), &self.edge.seats);
         // A restored cluster grants no locks while its *old members*, which have not joined it yet, could form another
         // cluster. An active primary must never omit that obstacle, or an old member that reads the status would
         // conclude that its own cluster has been replaced, and stay stopped (rule 5 in `core/restore`).
@@ -172,7 +173,7 @@ impl LockService for Service {
         if status.role == lock_protocol::Role::Primary
             && let Some(old) = self.edge.old_members.last()
         {
-            obstacle = Some(Obstacle::OldMembers(old));
+            obstacle = Some(RejectionReason::OldMembers(old));
         }
 
         // Only an active member reports an obstacle. For any other, `serving` already shows that it grants no locks.
@@ -245,7 +246,7 @@ impl LockService for Service {
     }
 
     async fn fetch_changes(self, _: Context, fetch: FetchChanges) -> Result<Changes, Refusal> {
-        self.visitor.while_present(self.count(Request::Watch, self.fetch(&self.edge.watches.locks, fetch))).await
+        self.visitor.while_connected(self.count(Request::Watch, self.fetch(&self.edge.watches.locks, fetch))).await
     }
 
     async fn retired_enable_permits(self, _: Context, _: LockName) -> Result<(), Refusal> {
@@ -270,7 +271,7 @@ impl LockService for Service {
     }
 
     async fn fetch_permit_changes(self, _: Context, fetch: FetchChanges) -> Result<PermitChanges, Refusal> {
-        self.visitor.while_present(self.count(Request::Watch, self.fetch(&self.edge.watches.permits, fetch))).await
+        self.visitor.while_connected(self.count(Request::Watch, self.fetch(&self.edge.watches.permits, fetch))).await
     }
 
     async fn renew_waits(self, _: Context, renew: RenewWaits) -> Result<RenewedWaits, Refusal> {
@@ -366,13 +367,13 @@ impl LockService for Service {
 
 impl Service {
     async fn wait_for_mail(&self) -> Result<Mail, Refusal> {
-        let mail = self.visitor.while_present(self.next_mail()).await;
+        let mail = self.visitor.while_connected(self.next_mail()).await;
         mail.map_err(|refusal| self.refusals.hide_hint_if_forwarded(refusal))
     }
 
     /// Checks the caller's permissions and the restore rules, and passes the change to the replica.
     async fn on_change_members(&self, change: MemberChange) -> Result<u64, Refusal> {
-        self.caller.may_change(&change)?;
+        self.caller.may_change_members(&change)?;
 
         let handle = &self.edge.handle;
         let view = match change {
@@ -419,7 +420,7 @@ impl Service {
         let quota = self.caller.quota().watches;
         let changes = self.visitor.watcher.fetch((&identity, quota), watchers, fetch, &self.call.large).await?;
         if changes == E::LOST
-            && let Some(refusal) = self.edge.refusal_now()
+            && let Some(refusal) = self.edge.not_serving_refusal()
         {
             return Err(refusal);
         }
@@ -440,17 +441,17 @@ impl Service {
         self.check_old_members().map_err(Refusal::Busy)?;
 
         // The number of connections with sessions is limited, and each of them takes a seat.
-        if let Err(refusal) = self.visitor.seat.take_for_open(self.edge.earlier_sessions()) {
+        if let Err(refusal) = self.visitor.seat.take_for_open(self.edge.inherited_sessions()) {
             self.edge.connections.turned_away(TurnedAway::Full);
             return Err(refusal);
         }
 
         // A client without any permissions is not denied outright, but gets a small quota; see
-        // `SESSIONS_WITHOUT_RIGHTS`.
+        // `UNPRIVILEGED_SESSIONS_MAX`.
         let mut quota = self.caller.quota();
-        let denial = self.caller.may_anything("open a session").err();
+        let denial = self.caller.check_any_permission("open a session").err();
         if denial.is_some() {
-            quota.sessions = Some(quota.sessions.unwrap_or(u64::MAX).min(SESSIONS_WITHOUT_RIGHTS));
+            quota.sessions = Some(quota.sessions.unwrap_or(u64::MAX).min(UNPRIVILEGED_SESSIONS_MAX));
         }
 
         let op = Op::OpenAs { open: OpenWith { open, options }, owner: self.caller.identity(), quota: quota.sessions };

@@ -13,7 +13,7 @@ use rsm_service::STUCK_AFTER;
 use super::access::Action;
 use super::service::Service;
 use crate::core::machine::{WaitsReader, version_of};
-use crate::core::primary::{FEW_NOTICES, Renewal, RetryerEvent, RevokerEvent, within_one_answer};
+use crate::core::primary::{FEW_NOTICES, Renewal, RetryerEvent, RevokerEvent, limit_notices};
 use crate::shell::application::LockApplication;
 
 /// Maximum number of attach and list-waits requests that can wait for the replica thread. When all clients reconnect at
@@ -27,7 +27,7 @@ type Renewals = Vec<(SessionId, Result<Renewal, Refusal>)>;
 
 /// What the primary knows about a session that a client wants to attach.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Found {
+enum AttachLookup {
     Attached {
         has_notices: bool,
     },
@@ -46,7 +46,7 @@ impl Service {
         // During a failover, a short wait lets this member serve the call or point to the new primary.
         edge.wait_for_next_primary().await;
         // A member that is not hearing from its primary may have an outdated view, so this refusal includes no hint.
-        if edge.misses_primary() {
+        if edge.is_primary_silent() {
             return Err(Refusal::ViewChanging);
         }
 
@@ -54,7 +54,7 @@ impl Service {
         let was_stuck = edge.handle.silent_for() >= STUCK_AFTER;
         // `find` also attaches each session whose proof is valid.
         let (mut found, silence) = self.find(&proofs).await?;
-        if was_stuck || silence >= STUCK_AFTER || found.contains(&Found::Later) {
+        if was_stuck || silence >= STUCK_AFTER || found.contains(&AttachLookup::Later) {
             // A replaced primary is missing the newest sessions, and must not draw clients away from its successor.
             // After the confirmation, this member has every session that was opened before the call.
             self.confirm_primary().await?;
@@ -63,7 +63,7 @@ impl Service {
 
         let mut count = 0;
         for (&SessionProof { session, .. }, found) in proofs.iter().zip(&found) {
-            let Found::Attached { has_notices } = *found else { continue };
+            let AttachLookup::Attached { has_notices } = *found else { continue };
             // While clients reconnect after a failover, leases run more slowly, so that the rest can reconnect in time
             // (L8). Each connection is reported only once, because it has no seat (see below) before its first session.
             let is_first_of_connection = count == 0 && !self.visitor.seat.is_taken();
@@ -80,9 +80,9 @@ impl Service {
             // The retryer resends grants on this connection, and the revoker resends the other notices. If a full queue
             // drops the event, `give` makes the revoker rederive all revokes. The retryer only needs `nudge`, which
             // ignores the loss, because the client also checks for its grants itself (L11).
-            edge.retryer.nudge(RetryerEvent::Connected(session));
+            edge.retryer.send_best_effort(RetryerEvent::Connected(session));
             if has_notices {
-                edge.revoker.give(RevokerEvent::Connected(session));
+                edge.revoker.send(RevokerEvent::Connected(session));
             }
         }
 
@@ -93,12 +93,12 @@ impl Service {
             // Each attach adds an entry, so the entries of ended sessions must be removed from time to time.
             edge.callbacks.tidy(&edge.handle);
         }
-        Ok(found.into_iter().map(|found| matches!(found, Found::Attached { .. })).collect())
+        Ok(found.into_iter().map(|found| matches!(found, AttachLookup::Attached { .. })).collect())
     }
 
     /// Attaches the sessions on the replica thread, so each notice either already exists or is sent to this connection.
     /// Also returns the silence from [`Service::visit_in_turn`].
-    async fn find(&self, proofs: &Arc<[SessionProof]>) -> Result<(Vec<Found>, Duration), Refusal> {
+    async fn find(&self, proofs: &Arc<[SessionProof]>) -> Result<(Vec<AttachLookup>, Duration), Refusal> {
         let proofs = Arc::clone(proofs);
         let callbacks = Arc::clone(&self.edge.callbacks);
         let mailbox = Arc::downgrade(&self.visitor.mailbox);
@@ -106,10 +106,10 @@ impl Service {
             let machine = application.machine();
             let find = |&SessionProof { session, nonce }| {
                 if !machine.is_opened_by(session, nonce) {
-                    return if session.0 > machine.applied() { Found::Later } else { Found::Gone };
+                    return if session.0 > machine.applied() { AttachLookup::Later } else { AttachLookup::Gone };
                 }
                 callbacks.attach(session, mailbox.clone(), machine.has_longer_lease(session, LONG_LEASE));
-                Found::Attached { has_notices: !machine.revokes_of(session, 1).0.is_empty() }
+                AttachLookup::Attached { has_notices: !machine.revokes_of(session, 1).0.is_empty() }
             };
             proofs.iter().map(find).collect()
         };
@@ -182,7 +182,7 @@ impl Service {
         let (renewals, versions) = renewals?;
         let spread_ms = self.edge.seats.spread_ms(self.names.is_some());
         let load = Load { spread_ms, is_crowded: is_near_quota || self.edge.pulse.borrow().is_near_lock_limit };
-        Ok(RenewedWaits { renewed: RenewedSessions { answers: within_one_answer(renewals), load }, versions })
+        Ok(RenewedWaits { renewed: RenewedSessions { answers: limit_notices(renewals), load }, versions })
     }
 
     /// Lists the queued acquires that the access rules allow. The replica thread does other work between
@@ -228,13 +228,13 @@ impl Service {
         let edge = &self.edge;
         let mailbox = &self.visitor.mailbox;
         let arrived = async {
-            let mut stops = edge.callbacks.stops();
+            let mut stops = edge.callbacks.stop_signal();
             loop {
                 edge.wait_for_primary().await;
                 edge.check_serving()?;
                 tokio::select! {
                     biased;
-                    () = mailbox.wait() => if edge.refusal_now().is_none() {
+                    () = mailbox.wait() => if edge.not_serving_refusal().is_none() {
                         return Ok(());
                     },
                     stopped = stops.changed() => stopped.map_err(|_| Refusal::ViewChanging)?,

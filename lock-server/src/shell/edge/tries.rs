@@ -29,7 +29,7 @@ impl Service {
             let locks = Arc::clone(&locks);
             let read = move |application: &mut LockApplication| {
                 let machine = application.machine();
-                (machine.is_reserved_against(session, &locks), machine.rival_holders(session, &locks))
+                (machine.is_reserved_against(session, &locks), machine.conflicting_holders(session, &locks))
             };
             self.edge.handle.visit(read).await.ok_or_else(|| Refusal::Busy("this member is overloaded".into()))
         };

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::core::history::{Dropped, Segment, Served};
 
 /// A new file is started when the newest one reaches the history's size divided by this number.
-const FILES: u64 = 16;
+const FILE_COUNT: u64 = 16;
 /// The history leaves this much disk space for the store, or a tenth of a small disk.
 const RESERVE_BYTES: u64 = 256 << 20;
 /// Maximum number of bytes read from the `clock` and `served` files.
@@ -49,28 +49,28 @@ pub(super) struct OutageLine {
 
 /// A record file.
 #[derive(Debug)]
-pub(super) struct Listed {
+pub(super) struct RecordFile {
     pub(super) start_ms: u64,
     pub(super) path: PathBuf,
     pub(super) bytes: u64,
 }
 
 /// The record files, oldest first. Files with other names are left alone.
-pub(super) fn list(dir: &Path) -> Vec<Listed> {
+pub(super) fn list(dir: &Path) -> Vec<RecordFile> {
     let listed = |entry: fs::DirEntry| {
         let start_ms = entry.file_name().to_str()?.strip_suffix(".jsonl")?.parse().ok()?;
         let bytes = entry.metadata().ok().filter(fs::Metadata::is_file)?.len();
-        Some(Listed { start_ms, path: entry.path(), bytes })
+        Some(RecordFile { start_ms, path: entry.path(), bytes })
     };
-    let mut files: Vec<Listed> = fs::read_dir(dir).into_iter().flatten().flatten().filter_map(listed).collect();
+    let mut files: Vec<RecordFile> = fs::read_dir(dir).into_iter().flatten().flatten().filter_map(listed).collect();
     files.sort_by_key(|file| file.start_ms);
     files
 }
 
 /// The file for the records from `start_ms` on: the newest one, or a new one if that is full.
-pub(super) fn choose(dir: &Path, history_bytes: u64, start_ms: u64) -> PathBuf {
+pub(super) fn choose_file(dir: &Path, history_bytes: u64, start_ms: u64) -> PathBuf {
     match list(dir).pop() {
-        Some(newest) if newest.bytes < history_bytes / FILES => newest.path,
+        Some(newest) if newest.bytes < history_bytes / FILE_COUNT => newest.path,
         newest => {
             let least_ms = newest.map_or(0, |newest| newest.start_ms.saturating_add(1));
             dir.join(format!("{:013}.jsonl", start_ms.max(least_ms)))

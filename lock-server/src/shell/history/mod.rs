@@ -90,7 +90,7 @@ impl History {
         struct Finish(Arc<History>);
         impl Drop for Finish {
             fn drop(&mut self) {
-                self.0.ask_writer(Message::Finish);
+                self.0.sync_with_writer(Message::Finish);
             }
         }
         let _finish = Finish(self);
@@ -110,7 +110,7 @@ impl History {
     }
 
     /// Waits until the writer has handled all earlier batches. Returns the coverage that is not in a file yet.
-    fn ask_writer(&self, message: fn(Sender<Option<Coverage>>) -> Message) -> Option<Coverage> {
+    fn sync_with_writer(&self, message: fn(Sender<Option<Coverage>>) -> Message) -> Option<Coverage> {
         let (reply, answer) = bounded(1);
         self.writer.try_send(message(reply)).ok()?;
         answer.recv_timeout(WRITER_TIMEOUT).ok()?

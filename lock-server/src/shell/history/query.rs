@@ -94,7 +94,7 @@ impl History {
             after = next;
 
             for one in &uses {
-                reader.identify(one.record.session, &one.owner);
+                reader.remember_identity(one.record.session, &one.owner);
             }
             reader.selection.add(uses.into_iter().map(|one| one.record));
             if after.is_none() || began.elapsed() > ONGOING_TIMEOUT {
@@ -107,14 +107,14 @@ impl History {
         // Any use that has ended in the meantime must be in the files before they are read.
         runtime.block_on(sample(handle));
         // The writer answers with the coverage that it has not written to a file yet.
-        let (page, outages, identities) = reader.finish(&self.dir, self.ask_writer(Message::Ask), now_ms);
+        let (page, outages, identities) = reader.finish(&self.dir, self.sync_with_writer(Message::Ask), now_ms);
         Some((HistoryPage { threshold_ms: self.settings.threshold_ms, ..page }, outages, identities))
     }
 }
 
 /// The keys used to select a line. `number` is the fencing token of a hold, or the op at which a wait or run began.
 #[derive(Deserialize)]
-struct Head<'a> {
+struct LineKeys<'a> {
     kind: &'a str,
     #[serde(default, borrow)]
     name: Cow<'a, str>,
@@ -152,7 +152,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Remembers the identity that owns a session, for the answer.
-    fn identify(&mut self, session: SessionId, identity: &str) {
+    fn remember_identity(&mut self, session: SessionId, identity: &str) {
         if !identity.is_empty() {
             self.identities.entry(session).or_insert_with(|| identity.to_owned());
         }
@@ -161,7 +161,7 @@ impl<'a> Reader<'a> {
     /// Reads the files. `open` is the coverage that the writer has not written yet.
     pub(super) fn finish(mut self, dir: &Path, open: Option<Coverage>, now_ms: u64) -> Answer {
         if let Some(open) = &open {
-            self.cover(open);
+            self.add_coverage(open);
         }
 
         // The last file that begins before the query's span can reach into it.
@@ -196,7 +196,7 @@ impl<'a> Reader<'a> {
                 Ok(Some(mut coverage)) => {
                     // A damaged line since the previous coverage line may have been a record in this span.
                     coverage.failed |= std::mem::take(&mut is_damaged);
-                    self.cover(&coverage);
+                    self.add_coverage(&coverage);
                 }
                 Ok(None) => {}
                 Err(_) => is_damaged = true,
@@ -210,7 +210,7 @@ impl<'a> Reader<'a> {
     ///
     /// Lines of unknown kinds are skipped, because a later version may have written them.
     fn read_line(&mut self, line: &[u8]) -> serde_json::Result<Option<Coverage>> {
-        let head: Head<'_> = serde_json::from_slice(line)?;
+        let head: LineKeys<'_> = serde_json::from_slice(line)?;
         if head.kind == "coverage" {
             return serde_json::from_slice(line).map(Some);
         }
@@ -227,7 +227,7 @@ impl<'a> Reader<'a> {
             && self.selection.wants(kind, head.start_ms, head.end_ms)
         {
             let (record, identity) = serde_json::from_slice::<RecordJson>(line)?.into_parts();
-            self.identify(record.session, &identity);
+            self.remember_identity(record.session, &identity);
             // A query for one exact name does not cover all names with that prefix.
             if self.query.covers(record.resource.name()) {
                 self.selection.add([record]);
@@ -237,7 +237,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Adds a coverage line's span, merging it with the previous span if they touch and have the same fault.
-    fn cover(&mut self, coverage: &Coverage) {
+    fn add_coverage(&mut self, coverage: &Coverage) {
         let fault = if coverage.failed {
             Some(GapCause::Disk)
         } else if coverage.dropped.affects(self.query) {

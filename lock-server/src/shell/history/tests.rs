@@ -59,7 +59,7 @@ fn gaps(page: &HistoryPage) -> Vec<(u64, u64, GapCause)> {
 }
 
 #[test]
-fn the_lines_of_a_file_never_change() {
+fn the_file_line_format_is_stable() {
     let dir = temporary();
     write(dir.path(), [Batch { start_ms: 1, end_ms: 2, uses: vec![parsed(LINE)], ..Batch::default() }]);
     let coverage = |end| format!(r#"{{"kind":"coverage","start_ms":1,"end_ms":{end}}}"#);
@@ -70,7 +70,7 @@ fn the_lines_of_a_file_never_change() {
 }
 
 #[test]
-fn the_line_of_an_outage_never_changes_and_is_found_for_each_prefix_but_only_in_its_span() {
+fn an_outage_line_has_a_stable_format_and_matches_every_prefix_but_only_within_its_span() {
     let dir = temporary();
     let impact = Impact::LeaseExceeded;
     let outage = Outage { start_ms: 10, end_ms: 20, start_estimated: false, shortest_lease_ms: Some(5), impact };
@@ -136,7 +136,7 @@ fn a_noisy_team_loses_only_its_own_less_important_records() {
 }
 
 #[test]
-fn too_many_gaps_are_joined_and_a_query_without_time_says_so() {
+fn excess_gaps_are_merged_and_a_query_that_runs_out_of_time_says_so() {
     let dir = temporary();
     let query = query("", 0, 3000);
     write(dir.path(), (0..150).map(|step| Batch { uses: Vec::new(), ..batch("a", step * 20) }));

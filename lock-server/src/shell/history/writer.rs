@@ -170,7 +170,7 @@ impl Writer {
 
     /// Returns whether the lines were written.
     fn append(&mut self, lines: &[u8], start_ms: u64) -> bool {
-        let path = self.path.get_or_insert_with(|| files::choose(&self.dir, self.history_bytes, start_ms));
+        let path = self.path.get_or_insert_with(|| files::choose_file(&self.dir, self.history_bytes, start_ms));
         let result = files::append(&self.dir, self.history_bytes, path, lines);
         match (std::mem::replace(&mut self.is_failing, result.is_err()), result) {
             (false, Err(error)) => {

@@ -11,7 +11,7 @@ use super::named::Events;
 use super::outages::Outages;
 use super::usage::QUOTA_RESOURCES;
 use crate::core::machine::{Durations, JobFault};
-use crate::core::primary::wording::UsedUpQuota;
+use crate::core::primary::wording::ExceededQuota;
 use crate::shell::options::metrics_names::ShownNames;
 
 label! {
@@ -156,7 +156,7 @@ impl Counters {
                 Refusal::Busy(_) => Reason::Busy,
                 Refusal::Unknown => Reason::Unknown,
                 Refusal::SessionGone => Reason::SessionGone,
-                Refusal::Invalid(text) if UsedUpQuota::parse(text).is_some() => {
+                Refusal::Invalid(text) if ExceededQuota::parse(text).is_some() => {
                     self.limit(text);
                     return answer;
                 }
@@ -190,7 +190,7 @@ impl Counters {
     /// Counts a refusal by the limit or quota with this message.
     pub(crate) fn limit(&self, text: &str) {
         self.refusals.add(Reason::LimitReached as usize, 1);
-        let Some(UsedUpQuota { key, owner }) = UsedUpQuota::parse(text) else { return };
+        let Some(ExceededQuota { key, owner }) = ExceededQuota::parse(text) else { return };
         if let Some(index) = QUOTA_RESOURCES.iter().position(|resource| resource.split('_').eq(key.split('-'))) {
             self.refused_identities.note(QUOTA_RESOURCES[index], owner);
             self.quota_refusals.add(index, 1);

@@ -12,12 +12,12 @@ use rsm_service::Page;
 use tokio::sync::Mutex;
 
 use super::families::{JOB_PROBLEM, JOBS};
-use super::named::Named;
+use super::named::TopNames;
 use crate::shell::application::LockApplication;
 use crate::shell::options::metrics_names::ShownNames;
 
 /// Maximum time that one scrape spends counting.
-const SCRAPE_TIME: Duration = Duration::from_millis(200);
+const SCRAPE_BUDGET: Duration = Duration::from_millis(200);
 const STATES: [&str; 7] = ["running", "succeeded", "failed", "lost", "unknown", "hung", "overdue"];
 const PROBLEMS: [&str; 4] = ["failed", "lost", "hung", "overdue"];
 
@@ -25,7 +25,7 @@ const PROBLEMS: [&str; 4] = ["failed", "lost", "hung", "overdue"];
 struct Counts {
     by_state: BTreeMap<&'static str, u64>,
     /// The value says whether the job has a schedule, so that scheduled jobs are listed first.
-    problems: Named<bool>,
+    problems: TopNames<bool>,
 }
 
 impl Counts {
@@ -41,7 +41,7 @@ impl Counts {
 
 /// The count in progress, and the last complete one.
 #[derive(Default)]
-pub(crate) struct JobCensus(Mutex<Progress>);
+pub(crate) struct JobCounter(Mutex<Progress>);
 
 #[derive(Default)]
 struct Progress {
@@ -53,7 +53,7 @@ struct Progress {
     complete: Option<Counts>,
 }
 
-impl JobCensus {
+impl JobCounter {
     /// Writes no samples on a backup, which has no `term`, or before the first count is complete.
     pub(super) async fn write(&self, page: &mut Page, handle: &Handle, term: Option<u64>, shown: &ShownNames) {
         let mut progress = self.0.lock().await;
@@ -61,10 +61,10 @@ impl JobCensus {
             *progress = Progress { term, ..Progress::default() };
         }
         if progress.after.is_none() {
-            progress.partial.problems = Named::new(shown.clone());
+            progress.partial.problems = TopNames::new(shown.clone());
         }
         if term.is_some() {
-            drop(tokio::time::timeout(SCRAPE_TIME, progress.go_on(handle)).await);
+            drop(tokio::time::timeout(SCRAPE_BUDGET, progress.continue_count(handle)).await);
         }
         let counts = |all: &Counts| STATES.map(|state| (state, all.by_state.get(state).copied().unwrap_or(0)));
         page.labelled(&JOBS, "state", progress.complete.iter().flat_map(counts));
@@ -75,7 +75,7 @@ impl JobCensus {
 
 impl Progress {
     /// Counts up to the last job. The caller may drop this future.
-    async fn go_on(&mut self, handle: &Handle) {
+    async fn continue_count(&mut self, handle: &Handle) {
         let now_ms = u64::try_from(handle.agreed_time().as_millis()).unwrap_or(u64::MAX);
         loop {
             let after = self.after.clone();

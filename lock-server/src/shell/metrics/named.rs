@@ -15,11 +15,11 @@ use rsm_service::{Family, Page};
 use crate::shell::options::metrics_names::ShownNames;
 
 /// How long an event keeps its series. This is longer than the alerts' windows.
-const EVENT_KEPT: Duration = Duration::from_secs(3600);
+const EVENT_RETENTION: Duration = Duration::from_secs(3600);
 
 /// For each kind, the names with the highest values.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Named<V> {
+pub(super) struct TopNames<V> {
     shown: ShownNames,
     kinds: BTreeMap<&'static str, Kind<V>>,
 }
@@ -31,9 +31,9 @@ struct Kind<V> {
     rest: Option<V>,
 }
 
-impl<V: Copy + PartialOrd> Named<V> {
+impl<V: Copy + PartialOrd> TopNames<V> {
     pub(super) fn new(shown: ShownNames) -> Self {
-        Named { shown, kinds: BTreeMap::new() }
+        TopNames { shown, kinds: BTreeMap::new() }
     }
 
     /// Sets the value for a name. If that exceeds the bound, the name with the lowest value loses its own series.
@@ -45,7 +45,7 @@ impl<V: Copy + PartialOrd> Named<V> {
         }
         kind.names.insert(name.to_owned(), value);
         if kind.names.len() > self.shown.count_max {
-            kind.move_least_to_rest();
+            kind.evict_lowest();
         }
     }
 
@@ -60,7 +60,7 @@ impl<V: Copy + PartialOrd> Named<V> {
 
 impl<V: Copy + PartialOrd> Kind<V> {
     /// Removes the name with the lowest value. Among equal values, the names that sort first are kept.
-    fn move_least_to_rest(&mut self) {
+    fn evict_lowest(&mut self) {
         let least = self.names.iter().reduce(|least, next| if next.1 <= least.1 { next } else { least });
         let Some((name, &value)) = least else { return };
         let name = name.clone();
@@ -79,11 +79,11 @@ impl<V: Copy + PartialOrd> Kind<V> {
 /// The latest event for each name. The series are ages, because Prometheus cannot see the first increase of a new
 /// counter.
 #[derive(Debug)]
-pub(super) struct Events(Mutex<Named<Instant>>);
+pub(super) struct Events(Mutex<TopNames<Instant>>);
 
 impl Events {
     pub(super) fn new(shown: ShownNames) -> Self {
-        Events(Mutex::new(Named::new(shown)))
+        Events(Mutex::new(TopNames::new(shown)))
     }
 
     pub(super) fn note(&self, kind: &'static str, name: &str) {
@@ -92,7 +92,7 @@ impl Events {
 
     pub(super) fn write(&self, page: &mut Page, family: &Family, labels: [&str; 2]) {
         let events = self.0.lock().clone();
-        let recent = events.samples().filter(|(_, at)| at.elapsed() < EVENT_KEPT);
+        let recent = events.samples().filter(|(_, at)| at.elapsed() < EVENT_RETENTION);
         page.paired(family, labels, recent.map(|(of, at)| (of, at.elapsed().as_secs())));
     }
 }
@@ -103,13 +103,13 @@ mod tests {
     use crate::shell::options::table::LockSettings;
 
     #[test]
-    fn names_beyond_the_bound_share_one_series_and_hide_no_other_kind() {
+    fn names_over_the_limit_share_one_series_and_do_not_crowd_out_other_kinds() {
         for (names_max, expected) in [
             (2, &[(["998", "a"], 998), (["999", "a"], 999), (["", "a"], 997), (["rare", "b"], 0)][..]),
             (0, &[(["", "a"], 999), (["", "b"], 0)]),
         ] {
             let table = LockSettings { metrics_names: Some(names_max), ..LockSettings::default() };
-            let mut named = Named::new(ShownNames::new(&table));
+            let mut named = TopNames::new(ShownNames::new(&table));
             named.set("b", "rare", 0);
             for value in (0..1000).map(|step| step * 7 % 1000) {
                 named.set("a", &value.to_string(), value);

@@ -11,7 +11,7 @@ use crate::shell::application::LockApplication;
 use crate::shell::history;
 
 /// Interval between checks of the member's progress.
-const PAUSE: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Ends a backup's replay. A primary ends it before it starts serving, so it misses no events.
 pub(crate) async fn count_after_replay(handle: Handle) {
@@ -22,6 +22,6 @@ pub(crate) async fn count_after_replay(handle: Handle) {
             // In a rolling restart, this member may become primary before its next regular sample.
             return history::sample(&handle).await;
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

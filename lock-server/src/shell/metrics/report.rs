@@ -11,10 +11,10 @@ use tokio::time::timeout;
 use super::backup_file::BackupFile;
 use super::counters::Counters;
 use super::families::*;
-use super::jobs::JobCensus;
+use super::jobs::JobCounter;
 use super::usage::UsageReport;
 use crate::core::machine::{DURATION_BOUNDS_US, Durations, PermitCounts, PermitStatistics, RetainedCounts, Statistics};
-use crate::shell::admission::Obstacle;
+use crate::shell::admission::RejectionReason;
 use crate::shell::application::{LockApplication, Pulse};
 use crate::shell::edge::access::Access;
 use crate::shell::edge::limits::usage::Resources;
@@ -31,7 +31,7 @@ pub(crate) struct LockFamilies {
     pub(crate) backup_file: Arc<BackupFile>,
     pub(crate) history: Arc<History>,
     pub(crate) counters: Arc<Counters>,
-    pub(crate) jobs: JobCensus,
+    pub(crate) jobs: JobCounter,
     pub(crate) pulse: watch::Receiver<Pulse>,
     pub(crate) resources: Arc<Resources>,
 }
@@ -69,7 +69,7 @@ impl MachineReport {
             reservation_wait: machine.oldest_reservation_wait(),
             shortest_lease: machine.shortest_client_lease(),
             retained: machine.retained_counts(),
-            terms: application.terms(),
+            terms: application.times_primary(),
             has_clock_tokens: machine.has_clock_tokens(),
             newest_token: machine.applied(),
             semaphores: machine.semaphore_counts(),
@@ -127,9 +127,9 @@ impl LockFamilies {
         }
 
         // Each possible reason for rejecting new sessions has a series, and the current reason's is 1.
-        let obstacle =
-            Obstacle::find(&self.pulse.borrow(), &handle.status(), &self.resources.seats).map(Obstacle::label);
-        let reasons = Obstacle::LABELS.map(|label| (label, u8::from(obstacle == Some(label))));
+        let obstacle = RejectionReason::find(&self.pulse.borrow(), &handle.status(), &self.resources.seats)
+            .map(RejectionReason::label);
+        let reasons = RejectionReason::LABELS.map(|label| (label, u8::from(obstacle == Some(label))));
         page.labelled(&REFUSES_SESSIONS, "reason", reasons);
     }
 

@@ -5,9 +5,9 @@ use rsm::Handle;
 use rsm_service::Page;
 
 use super::families::{IDENTITY_QUOTA_USED, QUOTA_USED, RESOURCE_LIMIT, RESOURCE_USED};
-use super::named::Named;
+use super::named::TopNames;
 use crate::shell::application::LockApplication;
-use crate::shell::edge::limits::usage::{Resources, StateUse};
+use crate::shell::edge::limits::usage::{Resources, StateUsage};
 use crate::shell::options::metrics_names::ShownNames;
 
 /// Values of the `resource` label for the fields of [`Amounts`].
@@ -19,17 +19,17 @@ pub(super) struct UsageReport {
     resources: Vec<ResourceUse>,
     /// Highest fraction of a quota in use, for each of [`QUOTA_RESOURCES`].
     fullest: [f64; 4],
-    named: Named<f64>,
+    named: TopNames<f64>,
 }
 
 impl UsageReport {
     /// Reads the usage of all identities, one page per visit to the replica thread. Returns `None` if that thread is
     /// too busy.
     pub(super) async fn read(handle: &Handle, source: &Resources, shown: &ShownNames) -> Option<Self> {
-        let mut report = UsageReport { resources: Vec::new(), fullest: [0.0; 4], named: Named::new(shown.clone()) };
+        let mut report = UsageReport { resources: Vec::new(), fullest: [0.0; 4], named: TopNames::new(shown.clone()) };
         let mut after = None;
         loop {
-            let look = move |application: &mut LockApplication| StateUse::read(application.machine(), after);
+            let look = move |application: &mut LockApplication| StateUsage::read(application.machine(), after);
             let Usage { resources, mut identities } = source.usage(handle.visit(look).await?);
             for entry in &identities.entries {
                 report.add_identity(entry);

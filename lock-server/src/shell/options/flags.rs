@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn the_unit_uses_existing_flags() {
+    fn the_systemd_unit_uses_only_existing_flags() {
         let unit = include_str!("../../../../contrib/systemd/plumeria.service");
         let lines: Vec<&str> = unit.lines().filter_map(|line| line.strip_prefix("ExecStart")).collect();
         // With an ExecStartPre, systemd would restart a member whose configuration is wrong.

@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_within_their_limits_are_accepted_and_others_name_their_key() {
+    fn settings_in_range_are_accepted_and_errors_name_the_key() {
         let with = |mib, threshold: &str| {
             let table = LockSettings {
                 history_mib: Some(mib),

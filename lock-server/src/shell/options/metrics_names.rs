@@ -43,7 +43,7 @@ pub(crate) struct MetricsPrefixes(Arc<[String]>);
 
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "expected a list of prefixes, such as [\"cron/\", \"reports/\"]")]
-enum InFile {
+enum FileValue {
     List(Vec<String>),
     Text(String),
 }
@@ -77,9 +77,9 @@ impl FromStr for MetricsPrefixes {
 
 impl Setting for MetricsPrefixes {
     fn from_file<'de, D: Deserializer<'de>>(value: D) -> Result<Self, D::Error> {
-        let prefixes = match InFile::deserialize(value)? {
-            InFile::List(prefixes) => MetricsPrefixes::new(prefixes),
-            InFile::Text(list) => list.parse(),
+        let prefixes = match FileValue::deserialize(value)? {
+            FileValue::List(prefixes) => MetricsPrefixes::new(prefixes),
+            FileValue::Text(list) => list.parse(),
         };
         prefixes.map_err(serde::de::Error::custom)
     }
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_has_a_list_or_the_text_of_the_flag() {
+    fn the_file_accepts_a_list_or_the_flag_syntax() {
         for value in ["['a/', 'b/']", "'a/, b/'"] {
             assert_eq!(from_file(value), "a/,b/".parse(), "{value}");
         }

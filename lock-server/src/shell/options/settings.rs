@@ -120,7 +120,7 @@ mod tests {
     }
 
     /// Returns each key in the example with its line, whether it is set or commented out.
-    fn shown() -> Vec<(&'static str, &'static str)> {
+    fn example_keys() -> Vec<(&'static str, &'static str)> {
         let lines = EXAMPLE.lines().map(|line| line.strip_prefix('#').unwrap_or(line));
         let keys = lines.filter_map(|line| line.split_once(" = ").map(|(key, _)| (key, line)));
         keys.filter(|(key, _)| !key.is_empty() && key.bytes().all(|b| b.is_ascii_lowercase() || b == b'-')).collect()
@@ -132,7 +132,7 @@ mod tests {
         let not_in_files = ["config", "test-control", "help", "version"];
         let flags = command.get_arguments().filter_map(|argument| argument.get_long());
         let flags: BTreeSet<&str> = flags.filter(|flag| !not_in_files.contains(flag)).collect();
-        let keys: Vec<&str> = shown().iter().map(|(key, _)| *key).collect();
+        let keys: Vec<&str> = example_keys().iter().map(|(key, _)| *key).collect();
         assert_eq!(keys.iter().copied().collect::<BTreeSet<_>>(), flags);
         assert_eq!(keys.len(), flags.len(), "a key twice: {keys:?}");
     }
@@ -141,7 +141,7 @@ mod tests {
     fn the_example_is_valid_as_it_is_and_with_every_key_set() {
         with_file(EXAMPLE.as_bytes()).expect("right");
         let (tls, rest): (Vec<_>, Vec<_>) =
-            shown().into_iter().partition(|(key, _)| key.starts_with("tls-") || *key == "access-rules");
+            example_keys().into_iter().partition(|(key, _)| key.starts_with("tls-") || *key == "access-rules");
         let lines = |keys: &[(&str, &str)]| keys.iter().map(|(_, line)| format!("{line}\n")).collect::<String>();
         let line = with_file(lines(&rest).as_bytes()).expect_err("refused");
         assert!(line.contains("plumeria.toml: refusing to listen on 0.0.0.0:7101"), "{line}");

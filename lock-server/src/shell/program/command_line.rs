@@ -23,7 +23,7 @@ pub fn command_line(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
         Ok(flags) => flags,
         Err(exit) => return exit,
     };
-    if !PROGRAM.stay_with_parent() {
+    if !PROGRAM.exit_with_parent() {
         return ExitCode::from(EXIT_FAULT);
     }
     PROGRAM.run(async {

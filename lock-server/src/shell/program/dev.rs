@@ -31,7 +31,7 @@ const POLL: Duration = Duration::from_millis(20);
 /// Timeout for a member's status.
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 /// File in the data directory that records the flags of the first start in which all members became active.
-const FIRST_FLAGS: &str = "first-flags";
+const FIRST_FLAGS_FILE: &str = "first-flags";
 
 struct Cluster {
     dir: PathBuf,
@@ -127,7 +127,7 @@ impl Cluster {
 
         if flags.control {
             return tokio::select! {
-                ended = self.obey(flags.restart) => ended.map(|()| ExitCode::SUCCESS),
+                ended = self.run_control_commands(flags.restart) => ended.map(|()| ExitCode::SUCCESS),
                 _ = signals.next() => Ok(ExitCode::SUCCESS),
             };
         }
@@ -156,7 +156,7 @@ impl Cluster {
     }
 
     fn record_first_flags(&self, flags: &DevFlags) -> Result<(), String> {
-        let file = self.dir.join(FIRST_FLAGS);
+        let file = self.dir.join(FIRST_FLAGS_FILE);
         if file.exists() {
             return Ok(());
         }
@@ -166,7 +166,7 @@ impl Cluster {
     /// Changed flags are not an error, because a majority of the members may still be able to serve.
     fn warn_about_changed_flags(&self, flags: &DevFlags) {
         let current = self.member_list_flags(flags);
-        if let Ok(first) = std::fs::read_to_string(self.dir.join(FIRST_FLAGS))
+        if let Ok(first) = std::fs::read_to_string(self.dir.join(FIRST_FLAGS_FILE))
             && first != current
         {
             PROGRAM.warn(&format!(
@@ -178,7 +178,7 @@ impl Cluster {
     }
 
     /// Executes `--control` commands until stdin is closed.
-    async fn obey(&mut self, restart: bool) -> Result<(), String> {
+    async fn run_control_commands(&mut self, restart: bool) -> Result<(), String> {
         // A read from stdin blocks and cannot be cancelled, so it gets a thread outside the runtime.
         let (sender, mut lines) = mpsc::channel(1);
         let read =
@@ -197,7 +197,7 @@ impl Cluster {
                     };
                     PROGRAM.announce(&answer);
                 }
-                (index, how) = self.processes.next_death() => self.processes.on_death(index, &how, restart).await?,
+                (index, how) = self.processes.wait_for_next_exit() => self.processes.on_exit(index, &how, restart).await?,
             }
         }
     }
@@ -211,7 +211,7 @@ impl Cluster {
         match line.trim().split_once(' ') {
             Some(("stop", id)) => self.processes.kill(index(id)?).await,
             Some(("start", id)) => {
-                self.processes.start_again(index(id)?)?;
+                self.processes.restart_if_stopped(index(id)?)?;
                 // A member cannot serve without a majority, so any answer is enough.
                 self.wait_for(index(id)?, |_| true).await?;
             }

@@ -123,9 +123,9 @@ impl SetupFlags {
         let code = if is_new_cluster { Some(BootstrapCode::random()) } else { read_value(&code_file)? };
 
         // Some flags are stored next to the CA for later runs. `choices` holds the ones passed in this run, which are
-        // stored below. `recall_choices` then fills in the omitted ones from earlier runs.
+        // stored below. `load_saved_choices` then fills in the omitted ones from earlier runs.
         let choices = self.choices();
-        self.recall_choices(&authority_dir)?;
+        self.load_saved_choices(&authority_dir)?;
 
         // Prepare all content before the first write, so that an invalid flag leaves no files behind.
         let mut directories = Vec::new();
@@ -136,7 +136,7 @@ impl SetupFlags {
         directories.extend(self.client_directories(&name, &authority, is_new_cluster)?);
 
         if is_new_cluster && let Some(code) = code {
-            create_private_file(&code_file, &format!("{code}\n"), 0o600).map_err(impossible(&code_file))?;
+            create_private_file(&code_file, &format!("{code}\n"), 0o600).map_err(path_error(&code_file))?;
         }
         let mut lines = create_missing(directories)?;
         for (flag, value) in choices {
@@ -221,7 +221,7 @@ impl SetupFlags {
 
     /// Fills missing flags from earlier calls. An earlier version has left its choices only in the members'
     /// directories.
-    fn recall_choices(&mut self, authority_dir: &Path) -> Result<(), String> {
+    fn load_saved_choices(&mut self, authority_dir: &Path) -> Result<(), String> {
         let configs = self.cluster.0.iter().map(|(id, ..)| self.dir.join(format!("member-{id}/plumeria.toml")));
         let members: Vec<MemberChoices> = configs.filter_map(|file| PROGRAM.read_toml(&file).ok()).collect();
         if self.address.is_none() {
@@ -384,9 +384,9 @@ fn create_missing(directories: Vec<Directory>) -> Result<String, String> {
     let mut lines = String::new();
     for Directory { path, advice, files } in directories {
         let description = if path.exists() {
-            kept(&path, &files)
+            describe_existing(&path, &files)
         } else {
-            create_private_directory(&path, &files).map_err(impossible(&path))?;
+            create_private_directory(&path, &files).map_err(path_error(&path))?;
             advice
         };
         lines += &format!("{}: {description}\n", path.display());
@@ -395,7 +395,7 @@ fn create_missing(directories: Vec<Directory>) -> Result<String, String> {
 }
 
 /// Describes a directory that exists, and names each setting of this call that it lacks.
-fn kept(directory: &Path, wanted: &[File]) -> String {
+fn describe_existing(directory: &Path, wanted: &[File]) -> String {
     // A member has kept its id, but has a different address or kind.
     let config = text_or_empty(&directory.join("plumeria.toml"));
     if let Some(old) = own_entry(&config)
@@ -465,7 +465,7 @@ fn split(endpoint: &Endpoint) -> Result<(&str, u16), String> {
 
 /// Reads a file with one line. Returns `None` if the file does not exist.
 fn read_value<T: FromStr<Err: Display>>(file: &Path) -> Result<Option<T>, String> {
-    if !file.try_exists().map_err(impossible(file))? {
+    if !file.try_exists().map_err(path_error(file))? {
         return Ok(None);
     }
     let value =
@@ -480,6 +480,6 @@ fn write_value(file: &Path, value: &str) -> io::Result<()> {
     fs::rename(unfinished, file)
 }
 
-fn impossible(path: &Path) -> impl Fn(io::Error) -> String {
+fn path_error(path: &Path) -> impl Fn(io::Error) -> String {
     move |error| format!("{}: {error}", path.display())
 }

@@ -37,14 +37,14 @@ fn prefix(text: &str) -> Result<String, String> {
 
 /// Prints what a backup contains.
 pub(crate) fn show(flags: &ShowFlags) -> ExitCode {
-    match shown(flags) {
+    match backup_summary(flags) {
         Ok(text) => PROGRAM.print(&text),
         Err(line) => PROGRAM.complain(&line),
     }
 }
 
 /// Returns a summary of the backup, followed by the locks and marks with the prefix.
-fn shown(flags: &ShowFlags) -> Result<String, String> {
+fn backup_summary(flags: &ShowFlags) -> Result<String, String> {
     let bytes = read(&flags.file)?;
     let at = flags.file.display();
     let (header, view, state) = backup::read_file(&bytes).map_err(|error| format!("{at}: {error}"))?;

@@ -167,7 +167,7 @@ impl<E: Collected> Watchers<E> {
         let mut log = self.log.lock();
         let mut forgot = self.forgot.lock();
         let now = self.started.elapsed();
-        let mut ended = log.take_ended();
+        let mut ended = log.take_unwatched();
         if now.saturating_sub(*forgot) > FORGET_INTERVAL {
             *forgot = now;
             ended.extend(log.forget_idle(now));

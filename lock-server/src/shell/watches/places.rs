@@ -2,7 +2,7 @@
 //!
 //! A watch has a *place* from its first page until its connection closes. There is no message to end a watch, and a
 //! client may cancel a fetch and resume later, so a watch counts as *given up* once it has had no call for
-//! [`GIVEN_UP_AFTER`]. It then loses its place when another watch needs it, or after [`IDLE_MAX`]. A client that
+//! [`ABANDONED_AFTER`]. It then loses its place when another watch needs it, or after [`IDLE_MAX`]. A client that
 //! resumes after that reads the state again.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +22,7 @@ const _: () = assert!(CONNECTION_WATCHES_MAX < FETCHES_MAX, "each watch can have
 /// Maximum number of watches across all connections.
 const WATCHES_MAX: usize = 500_000;
 /// A watcher that keeps up calls again within a round trip.
-const GIVEN_UP_AFTER: Duration = Duration::from_secs(1);
+const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 /// How long a watch keeps its place without a call.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 /// Minimum interval between searches for watches that were given up, because each search examines many.
@@ -135,7 +135,7 @@ impl Places {
         place.used = now;
         identity.called -= usize::from(place.calls == 0);
         if !has_fetched {
-            identity.unsettled_until = now + GIVEN_UP_AFTER + SEARCH_PAUSE;
+            identity.unsettled_until = now + ABANDONED_AFTER + SEARCH_PAUSE;
         }
         if place.calls > 0 {
             self.repeated_calls -= 1;
@@ -164,7 +164,7 @@ impl Places {
     pub(super) fn usage(&self, now: Duration) -> BTreeMap<Arc<str>, u64> {
         let mut usage = BTreeMap::new();
         for connection in self.connections.values() {
-            let live = connection.places.values().filter(|place| !place.is_idle_for(GIVEN_UP_AFTER, now));
+            let live = connection.places.values().filter(|place| !place.is_idle_for(ABANDONED_AFTER, now));
             if let count @ 1.. = live.count() {
                 *usage.entry(Arc::clone(&connection.identity)).or_default() += count as u64;
             }
@@ -186,7 +186,7 @@ impl Places {
     /// Makes room for a watch within the connection's limit and its identity's quota, by removing the identity's
     /// watches that were given up, at most once per [`SEARCH_PAUSE`].
     fn make_own_room(&mut self, id: u64, quota: Option<u64>, now: Duration) -> Result<(), Refusal> {
-        if self.reached_own_limit(id, quota).is_none() {
+        if self.own_limit_error(id, quota).is_none() {
             return Ok(());
         }
 
@@ -194,9 +194,9 @@ impl Places {
         if now >= identity.next_search {
             identity.next_search = now + SEARCH_PAUSE;
             let ids = identity.connections.iter().copied().collect();
-            self.remove_given_up(ids, now);
+            self.remove_abandoned(ids, now);
         }
-        let Some(reason) = self.reached_own_limit(id, quota) else { return Ok(()) };
+        let Some(reason) = self.own_limit_error(id, quota) else { return Ok(()) };
 
         // Clients retry after "busy", so only answer that while a place may soon become free.
         let (_, identity) = self.of(id);
@@ -206,7 +206,7 @@ impl Places {
     }
 
     /// Returns a refusal message if the identity has reached its quota, or the connection its limit.
-    fn reached_own_limit(&mut self, id: u64, quota: Option<u64>) -> Option<String> {
+    fn own_limit_error(&mut self, id: u64, quota: Option<u64>) -> Option<String> {
         let (connection, identity) = self.of(id);
         if let Some(most) = quota
             && identity.watches as u64 >= most
@@ -226,14 +226,14 @@ impl Places {
                 return Err(member_is_full());
             }
             self.next_search = now + SEARCH_PAUSE;
-            self.remove_given_up(self.connections.keys().copied().collect(), now);
+            self.remove_abandoned(self.connections.keys().copied().collect(), now);
         }
         Ok(())
     }
 
-    fn remove_given_up(&mut self, ids: Vec<u64>, now: Duration) {
+    fn remove_abandoned(&mut self, ids: Vec<u64>, now: Duration) {
         for id in ids {
-            self.remove(id, |place| place.is_idle_for(GIVEN_UP_AFTER, now));
+            self.remove(id, |place| place.is_idle_for(ABANDONED_AFTER, now));
         }
     }
 
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn c7_short_watches_block_no_other_connection_and_make_room_for_their_own() {
+    fn c7_short_watches_do_not_block_other_connections_and_abandoned_ones_make_room_for_new_ones() {
         let places = &mut Places::default();
         read(places, 1, 0..10_000);
         call(places, 1, None, 0, 0).expect("it has its place");
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_ends_with_its_last_connection_or_after_an_idle_minute() {
+    fn a_prefix_is_unwatched_when_its_last_connection_closes_or_after_an_idle_minute() {
         let places = &mut Places::default();
         read(places, 1, 0..2);
         read(places, 2, 1..2);
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quota_covers_all_connections_and_a_cancelled_watch_frees_its_part() {
+    fn a_quota_covers_all_connections_and_a_cancelled_watch_frees_its_share() {
         let places = &mut Places::default();
         for id in 1..=2 {
             call(places, id, Some(2), 0, 0).expect("within the quota");
@@ -345,7 +345,7 @@ mod tests {
 
     #[test]
     #[ignore = "slow, so tests/scripts/long runs it"]
-    fn full_tables_refuse_a_watch_until_others_are_given_up() {
+    fn full_tables_reject_a_watch_until_others_are_abandoned() {
         for (connections, step) in [(4, 10_000), (50, 0)] {
             let places = &mut Places::default();
             for id in 0..connections {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use lock_protocol::{FetchChanges, Refusal};
-use rsm_service::LargePlace;
+use rsm_service::LargeResponsePermit;
 use tokio::sync::Mutex;
 
 use super::places::{Kind, Topic};
@@ -47,7 +47,7 @@ impl Watcher {
         client: (&str, Option<u64>),
         watchers: &Watchers<E>,
         fetch: FetchChanges,
-        large: &LargePlace,
+        large: &LargeResponsePermit,
     ) -> Result<E::Answer, Refusal> {
         if !watchers.log.lock().is_watched(&fetch.prefix) {
             return Ok(E::LOST);

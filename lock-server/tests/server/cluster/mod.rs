@@ -66,12 +66,12 @@ impl Program for Binary {
 
 /// Notices that a client has fetched.
 #[derive(Default)]
-pub(crate) struct Heard {
+pub(crate) struct ReceivedNotices {
     notices: Mutex<Vec<Notice>>,
     came: Notify,
 }
 
-impl Heard {
+impl ReceivedNotices {
     /// Waits for a notice of this kind.
     pub(crate) async fn wait_for<T>(&self, mut what: impl FnMut(&Notice) -> Option<T>) -> T {
         let mut found = None;
@@ -105,7 +105,7 @@ pub(crate) struct Client {
     pub(crate) service: LockServiceClient,
     pub(crate) session: SessionId,
     pub(crate) nonce: u128,
-    pub(crate) heard: Arc<Heard>,
+    pub(crate) heard: Arc<ReceivedNotices>,
     number: u64,
     stamp: u64,
 }
@@ -132,7 +132,7 @@ impl Client {
         let service = dial(&cluster.endpoints[primary - 1]).await.expect("it listens");
         let random = || u128::from(RandomState::new().hash_one(()));
         let nonce = random() << 64 | random();
-        let heard = Arc::new(Heard::default());
+        let heard = Arc::new(ReceivedNotices::default());
         let endpoints = cluster.endpoints.clone();
         let mut client = Client { endpoints, service, session: SessionId(0), nonce, heard, number: 0, stamp: 0 };
         let lease_ms = u64::try_from(lease.as_millis()).expect("short");
@@ -211,7 +211,7 @@ impl Client {
     }
 
     /// Waits for a revoke of this grant.
-    pub(crate) async fn hears_revoke(&self, lock: &str, grant: FencingToken) {
+    pub(crate) async fn wait_for_revoke(&self, lock: &str, grant: FencingToken) {
         self.heard
             .wait_for(|notice| match notice {
                 Notice::Revoke { name, token, .. } => (name.as_str() == lock && *token == grant).then_some(()),
@@ -221,7 +221,7 @@ impl Client {
     }
 
     /// Waits for a grant.
-    pub(crate) async fn hears_grant(&self, lock: &str) -> FencingToken {
+    pub(crate) async fn wait_for_grant(&self, lock: &str) -> FencingToken {
         let last = RequestNumber(self.number);
         self.heard
             .wait_for(|notice| match notice {

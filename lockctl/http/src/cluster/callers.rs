@@ -7,17 +7,17 @@ use tokio::sync::watch;
 pub(crate) struct Callers(watch::Sender<usize>);
 
 /// Counts as one of the [`Callers`] until it is dropped.
-pub(crate) struct Present(Callers);
+pub(crate) struct CallerGuard(Callers);
 
 impl Callers {
-    pub(crate) fn enter(&self) -> Present {
+    pub(crate) fn enter(&self) -> CallerGuard {
         self.0.send_modify(|count| *count += 1);
-        Present(self.clone())
+        CallerGuard(self.clone())
     }
 
     /// Runs a step only while a request is waiting. The step is cancelled when the last request leaves, and restarted
     /// when the next one arrives.
-    pub(super) async fn while_present<F: Future>(&self, step: impl Fn() -> F) -> F::Output {
+    pub(super) async fn while_callers_wait<F: Future>(&self, step: impl Fn() -> F) -> F::Output {
         loop {
             self.until(|count| *count > 0).await;
             tokio::select! {
@@ -34,7 +34,7 @@ impl Callers {
     }
 }
 
-impl Drop for Present {
+impl Drop for CallerGuard {
     fn drop(&mut self) {
         self.0.0.send_modify(|count| *count -= 1);
     }

@@ -30,7 +30,7 @@ struct Granted {
     item: Item,
     kind: Mutex<GrantKind>,
     guard: Guard,
-    /// Set by [`Held::give_up`]. It is dropped after the guard.
+    /// Set by [`Held::mark_unused`]. It is dropped after the guard.
     unused: OnceLock<Unused>,
     /// See [`SessionLink::reports`].
     reports: watch::Sender<()>,
@@ -63,7 +63,7 @@ impl Held {
 
     /// Marks the lock as no longer used by the caller. A task may keep the guard a little longer, and a try-acquire
     /// that follows the caller's release has to wait for that instead of failing (L45).
-    pub(crate) fn give_up(&self) {
+    pub(crate) fn mark_unused(&self) {
         if let Guard::Held(hold) = &self.0.guard
             && let Some(guard) = hold.lock()
         {
@@ -148,7 +148,7 @@ impl Held {
             )));
         };
         let ended = if outcome == RunOutcome::Succeeded { run.succeeded().await } else { run.end(outcome).await };
-        match ended.map_err(failure_of_job) {
+        match ended.map_err(job_failure) {
             Ok(()) => Ok(true),
             Err(Failure::GrantLost | Failure::SessionEnded) => Ok(false),
             Err(Failure::Failed(refusal) | Failure::Unanswered(refusal)) => Err(refusal),
@@ -262,8 +262,8 @@ async fn run(client: &LockClient, name: &str, period: Period, retry: bool, calle
         }
         due
     };
-    let skipped = match callers.while_present(acquire).await? {
-        Due::Maybe { guard, unused: _unused, .. } => match guard.begin_run(&request).await.map_err(failure_of_job)? {
+    let skipped = match callers.while_callers_wait(acquire).await? {
+        Due::Maybe { guard, unused: _unused, .. } => match guard.begin_run(&request).await.map_err(job_failure)? {
             Ok(run) => return Ok(Hold::Run(Box::new(run))),
             Err(mark) => Skipped::Done { mark },
         },
@@ -271,7 +271,7 @@ async fn run(client: &LockClient, name: &str, period: Period, retry: bool, calle
         Due::Busy { holder: None, .. } => Skipped::Active { holder: None },
         Due::Busy { holder: Some(holder), .. } => {
             let value = values_of(&client.operator(), name).await.remove(&holder.token);
-            Skipped::Active { holder: Some(ListedHolder::of_job(holder, value)) }
+            Skipped::Active { holder: Some(ListedHolder::for_job(holder, value)) }
         }
     };
     Err(Failure::Failed(Refusal::Skipped(Box::new(skipped))))
@@ -280,7 +280,7 @@ async fn run(client: &LockClient, name: &str, period: Period, retry: bool, calle
 /// Why an attempt failed.
 pub(crate) type Failure = AttemptError<Refusal>;
 
-fn failure_of_job(error: OnceError) -> Failure {
+fn job_failure(error: OnceError) -> Failure {
     match error {
         OnceError::Acquire(error) => error.into(),
         OnceError::NotHeld => Failure::GrantLost,

@@ -15,20 +15,20 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, watch};
 use tokio::time::sleep;
 
-pub(crate) use self::callers::{Callers, Present};
+pub(crate) use self::callers::{CallerGuard, Callers};
 pub(crate) use self::grants::{Failure, Held, acquire, permit};
 pub(crate) use self::session::{ClusterSession, SessionLink};
 use crate::Backend;
 
 /// Delay between attempts to open a session.
-const PAUSE: Duration = Duration::from_millis(500);
+const OPEN_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Maximum number of sessions that are opened concurrently. The rest wait in the service, where they cost nothing if
 /// their caller disconnects.
-const OPENS_MAX: usize = 128;
+const CONCURRENT_OPENS_MAX: usize = 128;
 /// Error message for when there is no session with the cluster.
 pub(crate) const NOT_CONNECTED: &str = "the service is not connected to the cluster";
 /// Error message for a response that does not match its query.
-pub(crate) const OTHER_ANSWER: &str =
+pub(crate) const UNEXPECTED_RESPONSE: &str =
     "the cluster sent an unexpected response; check that lock-server and lockctl are the same version";
 
 /// The shared connection to the cluster.
@@ -56,7 +56,7 @@ impl Cluster {
             session: watch::Sender::new(Err(NOT_CONNECTED.to_owned())),
             answers: AtomicBool::new(false),
             lease: backend.lease(),
-            opens: Semaphore::new(OPENS_MAX),
+            opens: Semaphore::new(CONCURRENT_OPENS_MAX),
             callers: Mutex::default(),
         });
         drop(tokio::spawn(Arc::clone(&cluster).stay_connected(backend)));
@@ -69,7 +69,7 @@ impl Cluster {
     }
 
     /// Waits for the service's own session.
-    async fn opened(&self) -> LockClient {
+    async fn wait_for_session(&self) -> LockClient {
         let mut changes = self.session.subscribe();
         loop {
             if let Ok(session) = self.session() {
@@ -86,7 +86,7 @@ impl Cluster {
     }
 
     /// Waits until the connection used for reads is available.
-    pub(crate) async fn connected(&self) -> Operator {
+    pub(crate) async fn wait_for_reader(&self) -> Operator {
         let mut changes = self.reader.subscribe();
         loop {
             if let Ok(reader) = self.reader() {
@@ -122,7 +122,7 @@ impl Cluster {
             backend.say(
                 "the service lost its cluster session and is reconnecting; HTTP clients may have lost their locks",
             );
-            sleep(PAUSE).await;
+            sleep(OPEN_RETRY_DELAY).await;
         }
     }
 
@@ -143,14 +143,14 @@ impl Cluster {
                     drop(self.session.send_replace(Err(format!("{NOT_CONNECTED}: {reason}"))));
                 }
             }
-            sleep(PAUSE).await;
+            sleep(OPEN_RETRY_DELAY).await;
         }
     }
 
     /// Sleeps before the first attempt, to avoid an extra connection if the session opens right away.
     async fn read_without_session(&self, backend: &impl Backend) -> ! {
         while self.reader().is_err() {
-            sleep(PAUSE).await;
+            sleep(OPEN_RETRY_DELAY).await;
             self.reader.send_replace(backend.operator().await);
         }
         std::future::pending().await

@@ -13,7 +13,7 @@ use lock_client::{ConnectError, LockClient, NoSession, QueryError, RunOutcome, S
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 
-use super::{Cluster, Held, NOT_CONNECTED, PAUSE};
+use super::{Cluster, Held, NOT_CONNECTED, OPEN_RETRY_DELAY};
 use crate::sessions::{Ending, NewSession, Refusal};
 
 /// How long reporting its lost runs may delay ending an expired session.
@@ -36,7 +36,7 @@ impl ClusterSession {
     pub(crate) fn open(cluster: Arc<Cluster>, new: NewSession) -> Self {
         let link = SessionLink { state: watch::Sender::new(not_connected()), reports: watch::Sender::new(()) };
         let (end, ended) = oneshot::channel();
-        drop(tokio::spawn(keep(cluster, new, link.clone(), ended)));
+        drop(tokio::spawn(run_session(cluster, new, link.clone(), ended)));
         ClusterSession { link, end }
     }
 
@@ -122,22 +122,22 @@ impl SessionSource for SessionLink {
 }
 
 /// A session that is registered as one of the service's callers.
-struct Open {
+struct RegisteredSession {
     cluster: Arc<Cluster>,
     client: LockClient,
 }
 
-impl Open {
+impl RegisteredSession {
     async fn connect(cluster: &Arc<Cluster>, reader: &LockClient, new: &NewSession) -> Result<Self, ConnectError> {
         // With caching off, each holder gets a higher token, and a held lock is always in use.
         let builder = LockClient::builder([""; 0]).share_connection(reader).no_cache();
         let client = builder.name(&new.name).lease(new.lease).connect().await?;
         cluster.callers.lock().insert(client.session());
-        Ok(Open { cluster: Arc::clone(cluster), client })
+        Ok(RegisteredSession { cluster: Arc::clone(cluster), client })
     }
 }
 
-impl Drop for Open {
+impl Drop for RegisteredSession {
     fn drop(&mut self) {
         // Dropping a client whose session has not ended would block the service's thread.
         self.client.abandon();
@@ -145,7 +145,7 @@ impl Drop for Open {
     }
 }
 
-async fn keep(
+async fn run_session(
     cluster: Arc<Cluster>,
     new: NewSession,
     link: SessionLink,
@@ -155,11 +155,11 @@ async fn keep(
         let (reader, turn) = tokio::select! {
             biased;
             _ = &mut ended => return,
-            ready = async { (cluster.opened().await, cluster.opens.acquire().await) } => ready,
+            ready = async { (cluster.wait_for_session().await, cluster.opens.acquire().await) } => ready,
         };
         // This is never cancelled, because that would drop a client. It is boxed so that it only takes up memory while
         // it runs.
-        let opened = Box::pin(Open::connect(&cluster, &reader, &new)).await;
+        let opened = Box::pin(RegisteredSession::connect(&cluster, &reader, &new)).await;
         drop((reader, turn));
         match opened {
             Ok(open) => {
@@ -175,7 +175,7 @@ async fn keep(
                 let refusal =
                     if matches!(error, ConnectError::Refused(_)) { Refusal::Limit } else { Refusal::Unavailable };
                 drop(link.state.send_replace(Err(refusal(error.to_string()))));
-                sleep(PAUSE).await;
+                sleep(OPEN_RETRY_DELAY).await;
             }
         }
     };

@@ -12,7 +12,7 @@ use crate::cluster::Held;
 use crate::requests::{Acquire, Input, Once};
 use crate::routes::SessionRoute;
 use crate::service::Acquired;
-use crate::sessions::{Changeable, Grant, GrantKind, Item, LostLock, Refusal, Sent, SessionKey, Wanted};
+use crate::sessions::{ChangeResult, Grant, GrantKind, Item, LostLock, Refusal, Sent, SessionKey, Wanted};
 
 impl Api {
     pub(super) fn open_session(&self, input: Input<'_>) -> Result<HttpAnswer, Problem> {
@@ -22,7 +22,7 @@ impl Api {
         Ok(json_answer(StatusCode::CREATED, &json!({ "session": key.to_string(), "lease_ms": lease_ms })))
     }
 
-    pub(super) async fn of_session(
+    pub(super) async fn handle_session_request(
         &self,
         route: SessionRoute,
         key: SessionKey,
@@ -31,11 +31,11 @@ impl Api {
     ) -> Result<HttpAnswer, Problem> {
         match route {
             SessionRoute::Renew => {
-                input.nothing().map_err(bad)?;
+                input.no_parameters().map_err(bad)?;
                 ok(&self.service.decide(|sessions, now| sessions.renew(now, key, sent))?)
             }
             SessionRoute::Close => {
-                input.nothing().map_err(bad)?;
+                input.no_parameters().map_err(bad)?;
                 ok(&json!({ "lost": self.service.decide(|sessions, now| sessions.close(now, key, sent))? }))
             }
             SessionRoute::Acquire => self.acquire(key, sent, input.acquire().map_err(bad)?).await,
@@ -105,9 +105,9 @@ impl Api {
         change: impl FnOnce(Held) -> F,
     ) -> Result<HttpAnswer, Problem> {
         let is_held = match self.service.decide(|sessions, now| sessions.change(now, key, sent, &item))? {
-            Changeable::Held(held) => Box::pin(change(held)).await?,
-            Changeable::Overtaken => true,
-            Changeable::Lost => false,
+            ChangeResult::Held(held) => Box::pin(change(held)).await?,
+            ChangeResult::Overtaken => true,
+            ChangeResult::Lost => false,
         };
         let locks = self.service.decide(|sessions, now| sessions.renew(now, key, sent))?;
         Ok(json_answer(if is_held { StatusCode::OK } else { StatusCode::GONE }, &locks))

@@ -32,7 +32,7 @@ use crate::survey::Survey;
 /// Maximum size of a request body.
 const BODY_MAX_BYTES: usize = 16 << 10;
 /// Timeout for receiving a request body.
-const BODY_WAIT: Duration = Duration::from_secs(10);
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The header that carries the session id.
 const SESSION: &str = "lock-session";
 /// The header that carries a request's sequence number.
@@ -77,7 +77,7 @@ impl Api {
         let is_public = matches!(route, Route::Page(_) | Route::Probe(Probe::Health | Probe::Readiness));
         if !is_public {
             let needs_token = matches!(route, Route::Operator(_));
-            self.protection.check(protecting(&head.headers), needs_token, || self.secrets.token())?;
+            self.protection.check(access_headers(&head.headers), needs_token, || self.secrets.token())?;
         }
 
         let body = read(body).await?;
@@ -92,12 +92,12 @@ impl Api {
             Route::OpenSession => self.open_session(input),
             Route::OfSession(route) => {
                 let (key, sent) = session(&head.headers, self.service.time_of(caller.accepted_at()))?;
-                self.of_session(route, key, sent, input).await
+                self.handle_session_request(route, key, sent, input).await
             }
             // Boxed, so that the size of these futures does not add to that of session requests.
             Route::Read(route) => Box::pin(self.read(route, input)).await,
             Route::Reservation(route) => Box::pin(self.reservation(route, input)).await,
-            Route::Operator(route) => Box::pin(self.operate(route, input)).await,
+            Route::Operator(route) => Box::pin(self.handle_operator_request(route, input)).await,
             Route::Probe(probe) => Ok(self.probes.answer(probe, &self.service, &self.secrets)),
             Route::Page(content) => Ok(file(content)),
         }
@@ -116,7 +116,7 @@ fn no_route(missing: NoRoute) -> Problem {
 }
 
 /// Returns the headers that decide whether a request is allowed.
-fn protecting(headers: &HeaderMap) -> Headers<'_> {
+fn access_headers(headers: &HeaderMap) -> Headers<'_> {
     // A value that is not valid text becomes "?", which never matches an expected value.
     let text = |name| headers.get(name).map(|value| value.to_str().unwrap_or("?"));
     Headers { host: text(header::HOST), origin: text(header::ORIGIN), authorization: text(header::AUTHORIZATION) }
@@ -131,11 +131,11 @@ fn session(headers: &HeaderMap, connected_at: Duration) -> Result<(SessionKey, S
 }
 
 async fn read(body: Incoming) -> Result<Bytes, Problem> {
-    let read = timeout(BODY_WAIT, Limited::new(body, BODY_MAX_BYTES).collect()).await;
+    let read = timeout(BODY_TIMEOUT, Limited::new(body, BODY_MAX_BYTES).collect()).await;
     let too_slow = |_| {
         Problem::new(
             StatusCode::REQUEST_TIMEOUT,
-            format!("the request body did not arrive within {}", readable(BODY_WAIT)),
+            format!("the request body did not arrive within {}", readable(BODY_TIMEOUT)),
         )
     };
     let too_large = |_| {

@@ -10,9 +10,9 @@ use serde_json::json;
 use super::Api;
 use crate::answers::{self, HttpAnswer, Problem, bad, ok};
 use crate::changes::Change;
-use crate::cluster::OTHER_ANSWER;
+use crate::cluster::UNEXPECTED_RESPONSE;
 use crate::listed::{self, ListedLock, ListedSemaphore};
-use crate::requests::{Input, Names, Page};
+use crate::requests::{Input, NameFilter, Page};
 use crate::routes::{OperatorRoute, ReadRoute};
 use crate::{blockers, events, jobs};
 
@@ -39,12 +39,12 @@ impl Api {
             ReadRoute::Why => {
                 let resource = input.resource().map_err(bad)?;
                 let reader = cluster.reader()?;
-                let prefixes = self.scope.around(resource.name().as_str()).await?;
+                let prefixes = self.scope.prefixes_if_in_scope(resource.name().as_str()).await?;
                 let chain = blockers::chain(&reader, &reader.wait_graph_among(&prefixes).await?, &resource).await?;
                 ok(&self.with_reservations(chain).await)
             }
             ReadRoute::Deadlocks => {
-                input.nothing().map_err(bad)?;
+                input.no_parameters().map_err(bad)?;
                 let reader = cluster.reader()?;
                 ok(&blockers::deadlocks(&reader, &reader.deadlocks_among(&self.scope.prefixes().await).await?).await)
             }
@@ -53,7 +53,11 @@ impl Api {
         }
     }
 
-    pub(super) async fn operate(&self, route: OperatorRoute, input: Input<'_>) -> Result<HttpAnswer, Problem> {
+    pub(super) async fn handle_operator_request(
+        &self,
+        route: OperatorRoute,
+        input: Input<'_>,
+    ) -> Result<HttpAnswer, Problem> {
         let cluster = &self.service.cluster;
         match route {
             OperatorRoute::ForceRelease => {
@@ -99,7 +103,7 @@ impl Api {
     async fn locks(&self, Page { names, after, limit }: Page) -> Result<HttpAnswer, Problem> {
         let cluster = &self.service.cluster;
         // Names are sorted, so the name itself comes before all longer names that start with it.
-        let is_exact = matches!(names, Names::Exact(_));
+        let is_exact = matches!(names, NameFilter::Exact(_));
         let (mut locks, more) =
             cluster.reader()?.values_page(names.prefix(), after, if is_exact { 1 } else { limit }).await?;
         locks.retain(|lock| names.admits(&lock.name));
@@ -128,7 +132,9 @@ async fn semaphores(Page { names, after, limit }: Page, reader: &Operator) -> Re
     let mut found: Vec<SemaphoreEntry> = Vec::new();
     let more = 'pages: loop {
         let listing = Listing::Permits { prefix: names.prefix().to_owned(), after: after.take(), watch: false };
-        let Listed::Permits { permits, more, .. } = reader.list(listing).await? else { return Err(other_answer()) };
+        let Listed::Permits { permits, more, .. } = reader.list(listing).await? else {
+            return Err(unexpected_response());
+        };
         after = if more { permits.last().map(|last| (last.name.clone(), last.token)) } else { None };
         for permit in permits {
             let begins_semaphore = found.last().is_none_or(|last| last.name != permit.name);
@@ -155,9 +161,9 @@ async fn semaphores(Page { names, after, limit }: Page, reader: &Operator) -> Re
 
 async fn marks(Page { names, after, limit }: Page, reader: &Operator) -> Result<HttpAnswer, Problem> {
     let listing = Listing::Marks { prefix: names.prefix().to_owned(), after };
-    let Listed::Marks { mut marks, more } = reader.list(listing).await? else { return Err(other_answer()) };
+    let Listed::Marks { mut marks, more } = reader.list(listing).await? else { return Err(unexpected_response()) };
     marks.retain(|mark| names.admits(&mark.name));
-    let more = marks.len() > limit || more && matches!(names, Names::Prefix(_));
+    let more = marks.len() > limit || more && matches!(names, NameFilter::Prefix(_));
     marks.truncate(limit);
     ok(&json!({ "marks": marks, "more": more }))
 }
@@ -166,11 +172,11 @@ async fn list_jobs(Page { names, after, limit }: Page, reader: &Operator) -> Res
     let mut page = reader.jobs_page(names.prefix(), after).await?;
     let now_ms = jobs::now_ms();
     page.entries.retain(|job| names.admits(&job.run.name));
-    let more = page.entries.len() > limit || page.more && matches!(names, Names::Prefix(_));
+    let more = page.entries.len() > limit || page.more && matches!(names, NameFilter::Prefix(_));
     let listed: Vec<_> = page.entries.iter().take(limit).map(|job| jobs::listed(job, now_ms)).collect();
     ok(&json!({ "jobs": listed, "more": more }))
 }
 
-pub(super) fn other_answer() -> Problem {
-    QueryError::Refused(OTHER_ANSWER.to_owned()).into()
+pub(super) fn unexpected_response() -> Problem {
+    QueryError::Refused(UNEXPECTED_RESPONSE.to_owned()).into()
 }

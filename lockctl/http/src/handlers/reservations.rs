@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::Api;
-use super::observers::other_answer;
+use super::observers::unexpected_response;
 use crate::answers::{HttpAnswer, Problem, bad, json_answer, ok};
 use crate::changes::Change;
 use crate::listed::{self, ListedLock, ListedPermit};
@@ -19,7 +19,7 @@ use crate::routes::ReservationRoute;
 use crate::sessions::Refusal;
 
 /// Timeout for looking up details that are only informational.
-const DETAILS_WAIT: Duration = Duration::from_secs(2);
+const DETAILS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of names per response whose reservations the service looks up.
 const DETAILS_MAX: usize = 100;
 
@@ -29,7 +29,7 @@ impl Api {
         let answer = match route {
             ReservationRoute::Take => {
                 let (take, wait) = input.take().map_err(bad)?;
-                match self.service.reserve(&take, wait).await.map_err(Problem::of_change)? {
+                match self.service.reserve(&take, wait).await.map_err(Problem::from_change_refusal)? {
                     ReservationAnswer::InUse { .. } => return Ok(self.in_use(&take).await),
                     answer => answer,
                 }
@@ -47,14 +47,14 @@ impl Api {
             ReservationRoute::List => return self.reservations(input.reservations_page().map_err(bad)?).await,
         };
         match answer {
-            ReservationAnswer::Reserved(reserved) => Ok(guaranteed(&reserved)),
+            ReservationAnswer::Reserved(reserved) => Ok(guarantee_answer(&reserved)),
             // A call that is retried after a failover finds nothing, so the response does not say what was found.
             ReservationAnswer::Found(_) => ok(&json!({})),
             ReservationAnswer::Gone => {
                 Err(Problem::new(StatusCode::GONE, "the reservation has ended; stop any work that depends on it"))
             }
             ReservationAnswer::LimitReached(limit) => Err(Refusal::Limit(limit).into()),
-            ReservationAnswer::InUse { .. } | ReservationAnswer::Recorded => Err(other_answer()),
+            ReservationAnswer::InUse { .. } | ReservationAnswer::Recorded => Err(unexpected_response()),
         }
     }
 
@@ -72,7 +72,8 @@ impl Api {
     /// Both lists are empty if the service cannot list the name.
     async fn in_use(&self, take: &Take) -> HttpAnswer {
         let name = &take.names[0];
-        let (holders, mut found) = tokio::join!(timeout(DETAILS_WAIT, self.holders(take)), self.reservations_of(name));
+        let (holders, mut found) =
+            tokio::join!(timeout(DETAILS_TIMEOUT, self.holders(take)), self.reservations_of(name));
         found.retain(|it| it.permit.is_some() == take.permit.is_some());
         let error = match (found.first(), take.permit) {
             (_, Some(_)) => format!("the semaphore '{name}' does not have enough free permits"),
@@ -126,7 +127,7 @@ impl Api {
     /// Returns an empty list on failure.
     async fn reservations_of(&self, name: &LockName) -> Vec<Reservation> {
         let read = async { self.service.cluster.reader()?.reservations_of(name).await };
-        timeout(DETAILS_WAIT, read).await.ok().and_then(Result::ok).unwrap_or_default()
+        timeout(DETAILS_TIMEOUT, read).await.ok().and_then(Result::ok).unwrap_or_default()
     }
 }
 
@@ -136,7 +137,7 @@ fn is_named_like_reservation(holder: &Value) -> bool {
 }
 
 /// The status is only 200 if there is a guarantee, so a caller that checks just the status never proceeds without one.
-fn guaranteed(Reserved { reservation, promise_ms, .. }: &Reserved) -> HttpAnswer {
+fn guarantee_answer(Reserved { reservation, promise_ms, .. }: &Reserved) -> HttpAnswer {
     let mut answer = listed::reservation(reservation);
     let (Some(token), Some(guarantee)) = (reservation.token, promise_ms.map(Duration::from_millis)) else {
         let cause = if reservation.token.is_none() {

@@ -13,13 +13,13 @@ use lock_client::{
 use wire::readable;
 
 use self::parameters::{Parameters, required};
-use crate::events::Followed;
+use crate::events::WatchTarget;
 use crate::service::TRY_WAIT;
 use crate::sessions::{GrantKind, Item, NewSession, SessionKey, Wanted};
 use crate::time_span;
 
 /// Default lease of a session.
-const LEASE: Duration = Duration::from_secs(10);
+const DEFAULT_LEASE: Duration = Duration::from_secs(10);
 /// Maximum time that one request may wait. Proxies and HTTP client libraries time out on longer waits.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Maximum length of a session name, request id or permit id.
@@ -27,9 +27,9 @@ const NAME_MAX_BYTES: usize = 255;
 /// Minimum length of a request id. With short ids, two callers could get the same session by accident.
 const REQUEST_ID_MIN_BYTES: usize = 16;
 /// Default number of locks per response.
-const PAGE: usize = 100;
+const DEFAULT_PAGE_SIZE: usize = 100;
 /// Maximum number of locks per response that a caller can ask for.
-const PAGE_MAX: usize = 1000;
+const PAGE_SIZE_MAX: usize = 1000;
 /// Maximum length of a search string. Enough for a whole row of the web page.
 const SEARCH_MAX_BYTES: usize = 2048;
 
@@ -59,29 +59,29 @@ pub(crate) struct Once {
 
 /// The names that a request applies to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Names {
+pub(crate) enum NameFilter {
     Prefix(String),
     Exact(LockName),
 }
 
-impl Names {
+impl NameFilter {
     pub(crate) fn prefix(&self) -> &str {
         match self {
-            Names::Prefix(prefix) => prefix,
-            Names::Exact(name) => name.as_str(),
+            NameFilter::Prefix(prefix) => prefix,
+            NameFilter::Exact(name) => name.as_str(),
         }
     }
 
     /// Whether a name that starts with the [`Names::prefix`] is included.
     pub(crate) fn admits(&self, name: &LockName) -> bool {
-        !matches!(self, Names::Exact(exact) if exact != name)
+        !matches!(self, NameFilter::Exact(exact) if exact != name)
     }
 }
 
 /// A request for one page of a list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Page {
-    pub(crate) names: Names,
+    pub(crate) names: NameFilter,
     pub(crate) after: Option<LockName>,
     pub(crate) limit: usize,
 }
@@ -128,19 +128,20 @@ pub(crate) struct Search {
 }
 
 impl Input<'_> {
-    fn with(self, known: &[&str]) -> Result<Parameters, String> {
+    fn parse_parameters(self, known: &[&str]) -> Result<Parameters, String> {
         Parameters::new(self.query, self.body, known)
     }
 
     /// Parses a request that takes no parameters.
-    pub(crate) fn nothing(self) -> Result<(), String> {
-        self.with(&[]).map(drop)
+    pub(crate) fn no_parameters(self) -> Result<(), String> {
+        self.parse_parameters(&[]).map(drop)
     }
 
     pub(crate) fn new_session(self) -> Result<NewSession, String> {
-        let given = self.with(&["name", "lease_ms", "request_id"])?;
+        let given = self.parse_parameters(&["name", "lease_ms", "request_id"])?;
         let ms = |lease: Duration| u64::try_from(lease.as_millis()).unwrap_or(u64::MAX);
-        let lease = given.number("lease_ms", ms(LEASE_MIN)..=ms(LEASE_MAX))?.map_or(LEASE, Duration::from_millis);
+        let lease =
+            given.number("lease_ms", ms(LEASE_MIN)..=ms(LEASE_MAX))?.map_or(DEFAULT_LEASE, Duration::from_millis);
         let name = given.text("name")?.unwrap_or("http").to_owned();
         if name.is_empty() || name.len() > NAME_MAX_BYTES {
             return Err(format!("'name' must be 1 to {NAME_MAX_BYTES} bytes long, not {}", name.len()));
@@ -149,23 +150,23 @@ impl Input<'_> {
     }
 
     pub(crate) fn acquire(self) -> Result<Acquire, String> {
-        let given = self.with(&["name", "mode", "wait", "value"])?;
+        let given = self.parse_parameters(&["name", "mode", "wait", "value"])?;
         let mode = choice(&given, "mode", &[("exclusive", Mode::Exclusive), ("shared", Mode::Shared)])?;
         let kind = GrantKind::Lock { mode, value: value(&given)? };
         Ok(Acquire { wanted: Wanted { items: locks(&given)?, kind }, wait: wait(&given)? })
     }
 
     pub(crate) fn release(self) -> Result<Vec<Item>, String> {
-        locks(&self.with(&["name"])?)
+        locks(&self.parse_parameters(&["name"])?)
     }
 
     pub(crate) fn publish(self) -> Result<(LockName, LockValue), String> {
-        let given = self.with(&["name", "value"])?;
+        let given = self.parse_parameters(&["name", "value"])?;
         Ok((name(&given)?, required("value", value(&given)?)?))
     }
 
     pub(crate) fn transfer(self) -> Result<(LockName, Duration), String> {
-        let given = self.with(&["name", "within"])?;
+        let given = self.parse_parameters(&["name", "within"])?;
         Ok((name(&given)?, required("within", given.duration("within")?)?))
     }
 
@@ -176,7 +177,7 @@ impl Input<'_> {
                 r#"a query string could leak the transfer ticket to logs; send the body {"ticket": TICKET}"#.to_owned()
             );
         }
-        let given = self.with(&["ticket", "request_id"])?;
+        let given = self.parse_parameters(&["ticket", "request_id"])?;
         // The usual error would quote the value.
         let text = required("ticket", given.text("ticket").map_err(|_| "'ticket' must be a string")?)?;
         let ticket = text.parse::<Ticket>().map_err(|error| error.to_string())?;
@@ -190,17 +191,17 @@ impl Input<'_> {
     }
 
     pub(crate) fn acquire_permit(self) -> Result<Acquire, String> {
-        let given = self.with(&["name", "limit", "weight", "wait", "id"])?;
+        let given = self.parse_parameters(&["name", "limit", "weight", "wait", "id"])?;
         let kind = GrantKind::Permit(required("limit", permit_size(&given)?)?);
         Ok(Acquire { wanted: Wanted { items: vec![permit(&given)?], kind }, wait: wait(&given)? })
     }
 
     pub(crate) fn release_permit(self) -> Result<Vec<Item>, String> {
-        Ok(vec![permit(&self.with(&["name", "id"])?)?])
+        Ok(vec![permit(&self.parse_parameters(&["name", "id"])?)?])
     }
 
     pub(crate) fn once(self) -> Result<Once, String> {
-        let given = self.with(&["name", "period", "offset", "retry"])?;
+        let given = self.parse_parameters(&["name", "period", "offset", "retry"])?;
         Ok(Once {
             name: name(&given)?,
             length: required("period", given.period("period")?)?,
@@ -211,7 +212,7 @@ impl Input<'_> {
 
     /// A report without parameters means success.
     pub(crate) fn end_of_run(self) -> Result<(LockName, RunOutcome), String> {
-        let given = self.with(&["name", "failed", "status"])?;
+        let given = self.parse_parameters(&["name", "failed", "status"])?;
         let status = given.number("status", 0..=i32::MAX.unsigned_abs().into())?.and_then(|it| i32::try_from(it).ok());
         let outcome = match (given.flag("failed")?, status) {
             (None | Some(false), None | Some(0)) => RunOutcome::Succeeded,
@@ -226,17 +227,27 @@ impl Input<'_> {
     }
 
     pub(crate) fn history(self) -> Result<HistoryRequest, String> {
-        let given =
-            self.with(&["prefix", "name", "kind", "since", "until", "order", "after", "skip_to_wait", "limit"])?;
-        let (since_ms, until_ms) = time_span(given.word("since")?, given.word("until")?, &jiff::ZonedDateTime::now())?;
+        let given = self.parse_parameters(&[
+            "prefix",
+            "name",
+            "kind",
+            "since",
+            "until",
+            "order",
+            "after",
+            "skip_to_wait",
+            "limit",
+        ])?;
+        let (since_ms, until_ms) =
+            time_span(given.non_empty_text("since")?, given.non_empty_text("until")?, &jiff::ZonedDateTime::now())?;
         let names = names(&given)?;
         let orders = [("latest", Some(Order::Latest)), ("longest_waits", Some(Order::LongestWaits)), ("number", None)];
         let order = choice(&given, "order", &orders)?;
         let mut filter = HistoryFilter::default();
-        filter.of_semaphores = given.word("kind")?.map(|_| is_semaphore(&given)).transpose()?;
+        filter.of_semaphores = given.non_empty_text("kind")?.map(|_| is_semaphore(&given)).transpose()?;
         filter.within_rights = names.prefix().is_empty();
         filter.by_position = order.is_none();
-        if let Some(after) = given.word("after")? {
+        if let Some(after) = given.non_empty_text("after")? {
             let below = if filter.by_position { after.parse().ok() } else { None };
             filter.below = Some(
                 below.ok_or("'after' requires order=number, and must be the 'next' value of the previous response")?,
@@ -248,7 +259,7 @@ impl Input<'_> {
         }
         let query = HistoryQuery {
             prefix: names.prefix().to_owned(),
-            exact: matches!(names, Names::Exact(_)),
+            exact: matches!(names, NameFilter::Exact(_)),
             since_ms,
             until_ms,
             order: order.unwrap_or(Order::Latest),
@@ -259,26 +270,26 @@ impl Input<'_> {
 
     /// Parses a request that takes only a name.
     pub(crate) fn name(self) -> Result<LockName, String> {
-        name(&self.with(&["name"])?)
+        name(&self.parse_parameters(&["name"])?)
     }
 
     /// Parses a request about one lock or semaphore.
     pub(crate) fn resource(self) -> Result<Resource, String> {
-        resource(&self.with(&["name", "kind"])?)
+        resource(&self.parse_parameters(&["name", "kind"])?)
     }
 
     pub(crate) fn force(self) -> Result<(Resource, FencingToken), String> {
-        let given = self.with(&["name", "token", "kind"])?;
+        let given = self.parse_parameters(&["name", "token", "kind"])?;
         Ok((resource(&given)?, FencingToken(required("token", given.id_or_token("token")?)?)))
     }
 
     pub(crate) fn page(self) -> Result<Page, String> {
-        page(&self.with(&["prefix", "name", "after", "limit"])?)
+        page(&self.parse_parameters(&["prefix", "name", "after", "limit"])?)
     }
 
-    pub(crate) fn events(self) -> Result<Followed, String> {
-        let given = self.with(&["prefix", "name", "kind", "waiters"])?;
-        Ok(Followed {
+    pub(crate) fn events(self) -> Result<WatchTarget, String> {
+        let given = self.parse_parameters(&["prefix", "name", "kind", "waiters"])?;
+        Ok(WatchTarget {
             names: names(&given)?,
             of_semaphores: is_semaphore(&given)?,
             has_waiters: given.flag("waiters")?.unwrap_or(true),
@@ -286,7 +297,7 @@ impl Input<'_> {
     }
 
     pub(crate) fn search(self) -> Result<Search, String> {
-        let given = self.with(&["list", "text", "sort", "reverse", "offset", "limit"])?;
+        let given = self.parse_parameters(&["list", "text", "sort", "reverse", "offset", "limit"])?;
         let lists =
             [("locks", List::Locks), ("sessions", List::Sessions), ("marks", List::Marks), ("jobs", List::Jobs)];
         let sorts = [("waiting", Sort::Waiting), ("name", Sort::Name), ("holder", Sort::Holder), ("time", Sort::Time)];
@@ -307,7 +318,7 @@ impl Input<'_> {
 
 /// Parses one of several keywords. The first is the default.
 fn choice<T: Copy>(given: &Parameters, key: &str, choices: &[(&str, T)]) -> Result<T, String> {
-    let word = given.word(key)?.unwrap_or(choices[0].0);
+    let word = given.non_empty_text(key)?.unwrap_or(choices[0].0);
     choices.iter().find(|(known, _)| known.eq_ignore_ascii_case(word)).map(|(_, value)| *value).ok_or_else(|| {
         let known: Vec<String> = choices.iter().map(|(known, _)| format!("'{known}'")).collect();
         format!("'{key}' must be {}, not '{word}'", known.join(" or "))
@@ -367,7 +378,7 @@ fn permit_size(given: &Parameters) -> Result<Option<PermitSize>, String> {
 }
 
 fn page(given: &Parameters) -> Result<Page, String> {
-    let after = given.word("after")?.map(lock_name).transpose()?;
+    let after = given.non_empty_text("after")?.map(lock_name).transpose()?;
     Ok(Page { names: names(given)?, after, limit: limit(given)? })
 }
 
@@ -379,11 +390,11 @@ fn resource(given: &Parameters) -> Result<Resource, String> {
     name(given).map(if is_semaphore(given)? { Resource::Semaphore } else { Resource::Lock })
 }
 
-fn names(given: &Parameters) -> Result<Names, String> {
-    match (given.text("name")?, given.word("prefix")?) {
+fn names(given: &Parameters) -> Result<NameFilter, String> {
+    match (given.text("name")?, given.non_empty_text("prefix")?) {
         (Some(_), Some(_)) => Err("pass either 'name' or 'prefix', not both".to_owned()),
-        (Some(name), None) => lock_name(name).map(Names::Exact),
-        (None, prefix) => Ok(Names::Prefix(prefix.unwrap_or_default().to_owned())),
+        (Some(name), None) => lock_name(name).map(NameFilter::Exact),
+        (None, prefix) => Ok(NameFilter::Prefix(prefix.unwrap_or_default().to_owned())),
     }
 }
 
@@ -403,7 +414,7 @@ fn wait(given: &Parameters) -> Result<Option<Duration>, String> {
 }
 
 fn limit(given: &Parameters) -> Result<usize, String> {
-    Ok(given.number("limit", 1..=PAGE_MAX as u64)?.map_or(PAGE, |limit| limit as usize))
+    Ok(given.number("limit", 1..=PAGE_SIZE_MAX as u64)?.map_or(DEFAULT_PAGE_SIZE, |limit| limit as usize))
 }
 
 /// Parses the `Lock-Sequence` header.
@@ -454,11 +465,11 @@ mod tests {
         assert_eq!(input("name=job&lease_ms=2500", " ").new_session(), Ok(expected.expect("valid")));
         assert_eq!(page("after=&prefix=&limit="), page(""));
         assert!(input("mode=shared", r#"{"mode": "shared"}"#).acquire().expect_err("twice").contains("twice"));
-        assert!(input("", r#"{"lease_ms": 900}"#).nothing().expect_err("unknown").contains("'lease_ms'"));
+        assert!(input("", r#"{"lease_ms": 900}"#).no_parameters().expect_err("unknown").contains("'lease_ms'"));
     }
 
     #[test]
-    fn a_request_for_locks_names_each_lock_once_in_a_fixed_order() {
+    fn the_locks_of_a_request_are_deduplicated_and_sorted() {
         let request = acquire("name=b%2F1&name=a&name=b/1&wait=30s&mode=shared").expect("valid");
         let names: Vec<&str> = request.wanted.items.iter().map(|item| item.name().as_str()).collect();
         assert_eq!(names, ["a", "b/1"]);
@@ -468,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_request_is_refused_with_the_reason() {
+    fn an_invalid_request_is_rejected_with_the_reason() {
         for (query, expected) in [
             ("", "'name' is missing"),
             ("name=", "empty"),

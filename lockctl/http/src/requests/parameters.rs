@@ -26,7 +26,7 @@ impl Parameters {
         // Some Windows tools start UTF-8 text with a byte order mark.
         let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii();
         let mut all = Vec::new();
-        for (key, value) in of_query(query)?.into_iter().chain(of_body(body)?) {
+        for (key, value) in parse_query(query)?.into_iter().chain(parse_body(body)?) {
             if !known.contains(&key.as_str()) {
                 let known = if known.is_empty() { "no parameters".to_owned() } else { known.join(", ") };
                 return Err(format!("unknown parameter '{key}'; this request accepts {known}"));
@@ -39,7 +39,7 @@ impl Parameters {
             // A request can be about several locks, so `name` may be repeated or be an array.
             let allows_several = key == "name";
             if !allows_several && all.iter().any(|(other, _)| *other == key) {
-                return Err(twice(&key));
+                return Err(duplicate_error(&key));
             }
             match value {
                 Value::Array(names) if allows_several => all.extend(names.into_iter().map(|name| (key.clone(), name))),
@@ -47,7 +47,7 @@ impl Parameters {
             }
         }
 
-        // `of_body` has accepted the body, so parsing it again can only fail if it is empty or null, and thus has no
+        // `parse_body` has accepted the body, so parsing it again can only fail if it is empty or null, and thus has no
         // fields.
         let written = serde_json::from_slice(body).unwrap_or_default();
         Ok(Parameters { values: all, written })
@@ -79,12 +79,12 @@ impl Parameters {
         match self.texts(key)?.as_slice() {
             [] => Ok(None),
             [text] => Ok(Some(text)),
-            _ => Err(twice(key)),
+            _ => Err(duplicate_error(key)),
         }
     }
 
     /// A string parameter. An empty string counts as absent, because that is what forms and templates send.
-    pub(crate) fn word(&self, key: &str) -> Result<Option<&str>, String> {
+    pub(crate) fn non_empty_text(&self, key: &str) -> Result<Option<&str>, String> {
         Ok(self.text(key)?.filter(|text| !text.is_empty()))
     }
 
@@ -137,11 +137,11 @@ pub(crate) fn required<T>(key: &str, value: Option<T>) -> Result<T, String> {
     value.ok_or_else(|| format!("the parameter '{key}' is missing"))
 }
 
-fn twice(key: &str) -> String {
+fn duplicate_error(key: &str) -> String {
     format!("the parameter '{key}' is given twice; send it only once")
 }
 
-fn of_body(body: &[u8]) -> Result<Vec<(String, Value)>, String> {
+fn parse_body(body: &[u8]) -> Result<Vec<(String, Value)>, String> {
     match serde_json::from_slice(body) {
         Ok(Value::Object(fields)) => Ok(fields.into_iter().collect()),
         Ok(Value::Null) => Ok(Vec::new()),
@@ -155,7 +155,7 @@ fn of_body(body: &[u8]) -> Result<Vec<(String, Value)>, String> {
     }
 }
 
-fn of_query(query: &str) -> Result<Vec<(String, Value)>, String> {
+fn parse_query(query: &str) -> Result<Vec<(String, Value)>, String> {
     let pairs = query.split('&').filter(|pair| !pair.is_empty()).map(|pair| pair.split_once('=').unwrap_or((pair, "")));
     pairs.map(|(key, value)| Ok((decode(key)?, Value::String(decode(value)?)))).collect()
 }
@@ -206,13 +206,13 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
         #[test]
-        fn a_query_is_decoded_as_the_standard_says_unless_that_replaces_bytes(
+        fn a_query_is_decoded_per_the_url_standard_but_invalid_utf8_is_rejected(
             query in "([a=&+%ü]|%[0-9a-fA-Fg]{1,2}|%C3%BC){0,8}",
         ) {
             let standard: Vec<(String, String)> = form_urlencoded::parse(query.as_bytes()).into_owned().collect();
             let is_replaced = standard.iter().any(|(key, value)| format!("{key}{value}").contains('\u{fffd}'));
             let standard = standard.into_iter().map(|(key, value)| (key, Value::String(value))).collect();
-            prop_assert_eq!(of_query(&query).ok(), (!is_replaced).then_some(standard));
+            prop_assert_eq!(parse_query(&query).ok(), (!is_replaced).then_some(standard));
         }
     }
 }

@@ -11,7 +11,7 @@ use super::{Input, Page, name, page, permit_size, wait};
 impl Input<'_> {
     /// A reservation request for exactly one name, and how long the caller is willing to wait.
     pub(crate) fn take(self) -> Result<(Take, Option<Duration>), String> {
-        let given = self.with(&["name", "holder", "for", "note", "limit", "weight", "wait"])?;
+        let given = self.parse_parameters(&["name", "holder", "for", "note", "limit", "weight", "wait"])?;
         let take = Take {
             permit: permit_size(&given)?,
             note: given.text("note")?.unwrap_or_default().to_owned(),
@@ -25,17 +25,17 @@ impl Input<'_> {
     }
 
     pub(crate) fn extension(self) -> Result<(SessionId, Term), String> {
-        let given = self.with(&["id", "for"])?;
+        let given = self.parse_parameters(&["id", "for"])?;
         Ok((required("id", id(&given, "id")?)?, term(&given)?))
     }
 
     pub(crate) fn reservation_id(self) -> Result<SessionId, String> {
-        required("id", id(&self.with(&["id"])?, "id")?)
+        required("id", id(&self.parse_parameters(&["id"])?, "id")?)
     }
 
     /// A page, and the id after which it starts among the reservations named [`Page::after`].
     pub(crate) fn reservations_page(self) -> Result<(Page, SessionId), String> {
-        let given = self.with(&["prefix", "name", "after", "after_id", "limit"])?;
+        let given = self.parse_parameters(&["prefix", "name", "after", "after_id", "limit"])?;
         match (page(&given)?, id(&given, "after_id")?) {
             (Page { after: None, .. }, Some(_)) => required("after", None),
             (page, id) => Ok((page, id.unwrap_or(SessionId(u64::MAX)))),

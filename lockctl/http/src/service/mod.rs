@@ -13,7 +13,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{Instant, sleep};
 
-pub use self::reserving::TAKE_LEASE_MAX;
+pub use self::reserving::REQUEST_LEASE_MAX;
 pub(crate) use self::waiting::{Acquired, TRY_WAIT};
 use crate::cluster::{self, Callers, Cluster, ClusterSession, Held, SessionLink};
 use crate::sessions::{Effect, SessionKey, Sessions, WaitId, Wanted};
@@ -22,13 +22,13 @@ use crate::sessions::{Effect, SessionKey, Sessions, WaitId, Wanted};
 pub(crate) const TICK: Duration = Duration::from_millis(100);
 
 /// A task that acquires locks. Dropping it aborts the task and wakes the callers.
-struct Acquiring {
+struct AcquireTask {
     task: AbortHandle,
     over: watch::Sender<()>,
     callers: Callers,
 }
 
-impl Drop for Acquiring {
+impl Drop for AcquireTask {
     fn drop(&mut self) {
         self.task.abort();
     }
@@ -40,7 +40,7 @@ pub(crate) struct Service {
     started: Instant,
     sessions: Mutex<Sessions<Held>>,
     cluster_sessions: Mutex<BTreeMap<SessionKey, ClusterSession>>,
-    acquiring: Mutex<BTreeMap<WaitId, Acquiring>>,
+    acquiring: Mutex<BTreeMap<WaitId, AcquireTask>>,
     /// One permit for each reservation request that has a cluster session.
     takers: Semaphore,
     pub(crate) cluster: Arc<Cluster>,
@@ -55,7 +55,7 @@ impl Service {
             sessions: Mutex::new(Sessions::new()),
             cluster_sessions: Mutex::default(),
             acquiring: Mutex::default(),
-            takers: Semaphore::new(reserving::TAKERS_MAX),
+            takers: Semaphore::new(reserving::WAITING_REQUESTS_MAX),
             cluster,
         });
         let weak = Arc::downgrade(&service);
@@ -96,10 +96,10 @@ impl Service {
                 }
                 Effect::Acquire(id, wanted) => self.acquire_for(id, wanted),
                 Effect::Over(id) => drop(self.acquiring.lock().remove(&id)),
-                Effect::Release(held) => held.give_up(),
+                Effect::Release(held) => held.mark_unused(),
                 Effect::End(key, ending, grants) => {
                     for held in &grants {
-                        held.give_up();
+                        held.mark_unused();
                     }
                     if let Some(session) = self.cluster_sessions.lock().remove(&key) {
                         session.end(ending, grants);
@@ -128,6 +128,6 @@ impl Service {
                 service.decide(|sessions, _| sessions.on_acquired(id, acquired));
             }
         });
-        acquiring.insert(id, Acquiring { task: task.abort_handle(), over: watch::Sender::new(()), callers });
+        acquiring.insert(id, AcquireTask { task: task.abort_handle(), over: watch::Sender::new(()), callers });
     }
 }

@@ -14,11 +14,11 @@ use crate::cluster::{self, ClusterSession, Failure};
 use crate::sessions::{Ending, NewSession, Refusal, Sessions};
 
 /// Maximum number of reservation requests that wait in a cluster session. Each costs the cluster two ops per second.
-pub(super) const TAKERS_MAX: usize = 1000;
+pub(super) const WAITING_REQUESTS_MAX: usize = 1000;
 /// Maximum lease of the session in which a reservation request waits. That session protects no work, but it can be
 /// granted the lock after the service has died, and then blocks others for the rest of its lease. An outage does not
 /// use up a lease.
-pub const TAKE_LEASE_MAX: Duration = Duration::from_secs(5);
+pub const REQUEST_LEASE_MAX: Duration = Duration::from_secs(5);
 
 /// Why an attempt produced no result.
 enum Failed {
@@ -63,22 +63,23 @@ impl Service {
         match reader.reservation_call(ReservationCall::Take(Box::new(take.clone()))).await? {
             // A client may only have the lock cached, and only an acquire revokes it.
             ReservationAnswer::InUse { is_reserved } if end.is_some() || !(is_reserved || take.permit.is_some()) => {
-                Box::pin(self.take_in_session(take, end)).await
+                Box::pin(self.reserve_in_session(take, end)).await
             }
             answer => Ok(answer),
         }
     }
 
-    async fn take_in_session(&self, take: &Take, end: Option<Instant>) -> Result<ReservationAnswer, Failed> {
-        let too_many =
-            |_| Refusal::Limit(format!("{TAKERS_MAX} requests are already waiting for reservations; retry later"));
+    async fn reserve_in_session(&self, take: &Take, end: Option<Instant>) -> Result<ReservationAnswer, Failed> {
+        let too_many = |_| {
+            Refusal::Limit(format!("{WAITING_REQUESTS_MAX} requests are already waiting for reservations; retry later"))
+        };
         let _turn = self.takers.try_acquire().map_err(too_many).map_err(Failed::Refused)?;
         // `lockctl unreserve` recognizes a waiting reservation request by this name and lease.
-        let lease = self.cluster.lease.min(TAKE_LEASE_MAX);
+        let lease = self.cluster.lease.min(REQUEST_LEASE_MAX);
         let new = NewSession { name: take.holder.clone(), lease, request_id: None };
         let session = ClusterSession::open(Arc::clone(&self.cluster), new);
         let link = session.link();
-        let _closing = Closing(Some(session));
+        let _closing = CloseOnDrop(Some(session));
         let client = link.client_within_limits().await.map_err(Failed::Refused)?;
         // Even if the acquire ends without a grant, one last reservation request follows, and its response is the
         // result.
@@ -111,9 +112,9 @@ impl Service {
 }
 
 /// Closes a reservation request's session, even if the caller's connection closes first.
-struct Closing(Option<ClusterSession>);
+struct CloseOnDrop(Option<ClusterSession>);
 
-impl Drop for Closing {
+impl Drop for CloseOnDrop {
     fn drop(&mut self) {
         if let Some(session) = self.0.take() {
             session.end(Ending::Closed, Vec::new());

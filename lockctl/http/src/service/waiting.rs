@@ -9,8 +9,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 use wire::readable;
 
 use super::{Service, TICK};
-use crate::cluster::Present;
-use crate::listed::{HolderOf, ListedLock, ListedPermit};
+use crate::cluster::CallerGuard;
+use crate::listed::{ListedLock, ListedPermit, NamedHolder};
 use crate::requests::Acquire;
 use crate::sessions::{Asked, GrantKind, HeldLock, Item, Refusal, Sent, SessionKey, WaitId, Wanted};
 
@@ -35,7 +35,7 @@ pub(crate) enum Acquired {
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 pub(crate) enum Holders {
-    OfLocks(Vec<HolderOf>),
+    OfLocks(Vec<NamedHolder>),
     OfPermits(Vec<ListedPermit>),
 }
 
@@ -59,7 +59,7 @@ impl Service {
         }
 
         let mut caller = WaitingCaller { service: self, request, id: None, present: None };
-        let mut next_report = Instant::now() + time_to_period(request) + request.wait.unwrap_or(TRY_WAIT);
+        let mut next_report = Instant::now() + time_until_period(request) + request.wait.unwrap_or(TRY_WAIT);
         let end = next_report + job_wait(request) + REPORT_WAIT;
         let mut report = Report { answer: Err(unanswered()), is_final: false };
         let mut has_reported = false;
@@ -196,7 +196,7 @@ async fn report_permits(client: &LockClient, item: &Item) -> Result<Report, Quer
 }
 
 /// How much longer an early request for a run has to wait for its period. Zero for all other requests.
-fn time_to_period(request: &Acquire) -> Duration {
+fn time_until_period(request: &Acquire) -> Duration {
     let GrantKind::Run { period, .. } = request.wanted.kind else { return Duration::ZERO };
     wait_before_run(period, SystemTime::now()).unwrap_or_default()
 }
@@ -215,7 +215,7 @@ struct WaitingCaller<'a> {
     service: &'a Service,
     request: &'a Acquire,
     id: Option<WaitId>,
-    present: Option<Present>,
+    present: Option<CallerGuard>,
 }
 
 impl WaitingCaller<'_> {
@@ -226,7 +226,7 @@ impl WaitingCaller<'_> {
     /// response is lost, a retry must still find the grant.
     fn keeps_place(&self) -> bool {
         let is_run = matches!(self.request.wanted.kind, GrantKind::Run { .. });
-        self.request.wait.is_some() || (is_run && time_to_period(self.request).is_zero())
+        self.request.wait.is_some() || (is_run && time_until_period(self.request).is_zero())
     }
 }
 

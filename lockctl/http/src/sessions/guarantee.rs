@@ -85,7 +85,7 @@ impl Guarantee {
     }
 
     /// Whether a response had reported the loss before the caller sent this request.
-    pub(super) fn knows_loss(&self, sent: Sent) -> bool {
+    pub(super) fn was_loss_reported(&self, sent: Sent) -> bool {
         self.loss_report.is_some_and(|report| !sent.is_before(report.sequence))
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use lock_client::{Mode, lease_margin};
 
 use super::guarantee::{Guarantee, Order, Sent};
-use super::{Changeable, Effect, Grant, GrantKind, HeldLock, Item, LOCKS_MAX, Locks, LostLock, Refusal, Wanted};
+use super::{ChangeResult, Effect, Grant, GrantKind, HeldLock, Item, LOCKS_MAX, Locks, LostLock, Refusal, Wanted};
 
 enum Lock<G> {
     /// Held or lost, depending on the grant's state.
@@ -72,7 +72,9 @@ impl<G: Grant> Holdings<G> {
                     guarantee.on_loss_reported(sent);
                     locks.lost.push(LostLock { item: item.clone(), token: grant.token() });
                 }
-                Lock::Granted(grant, guarantee) => locks.held.push(guaranteed(grant, guarantee, self.lease, now, sent)),
+                Lock::Granted(grant, guarantee) => {
+                    locks.held.push(describe_held_lock(grant, guarantee, self.lease, now, sent))
+                }
                 Lock::ConfirmedLost { .. } | Lock::Transferred(_) => {}
             }
         }
@@ -101,7 +103,7 @@ impl<G: Grant> Holdings<G> {
                 self.unreported.remove(item);
             }
             guarantee.on_acquire(sent, now);
-            locks.push(guaranteed(grant, guarantee, self.lease, now, sent));
+            locks.push(describe_held_lock(grant, guarantee, self.lease, now, sent));
         }
         Ok(Some(locks))
     }
@@ -140,11 +142,11 @@ impl<G: Grant> Holdings<G> {
 
     /// Handles the caller asking for a lock again. This only confirms the loss of the lock if a response has reported
     /// it. Otherwise, the lock stays blocked until its guarantee expires.
-    pub(super) fn on_asked_again(&mut self, sent: Sent, item: &Item, effects: &mut Vec<Effect<G>>) {
+    pub(super) fn on_repeated_acquire(&mut self, sent: Sent, item: &Item, effects: &mut Vec<Effect<G>>) {
         match self.locks.get(item) {
             Some(Lock::Granted(grant, _)) if !grant.valid_for().is_zero() => {}
-            Some(Lock::Granted(grant, guarantee)) if !guarantee.knows_loss(sent) => {
-                self.end_as_lost(item, grant.token())
+            Some(Lock::Granted(grant, guarantee)) if !guarantee.was_loss_reported(sent) => {
+                self.expire_as_lost(item, grant.token())
             }
             Some(Lock::Transferred(_)) => {}
             _ => self.forget(item, effects),
@@ -152,7 +154,7 @@ impl<G: Grant> Holdings<G> {
     }
 
     /// Arranges for the lock to end when its guarantee expires, and for the next renewal to report it as lost.
-    fn end_as_lost(&mut self, item: &Item, token: u64) {
+    fn expire_as_lost(&mut self, item: &Item, token: u64) {
         self.ending.insert(item.clone());
         if self.unreported.len() < LOCKS_MAX {
             self.unreported.insert(item.clone(), token);
@@ -168,7 +170,7 @@ impl<G: Grant> Holdings<G> {
                 match guarantee.order_of(sent) {
                     Order::BeforeAcquire => {}
                     Order::BeforeRenewal if !is_lost => drop(self.ending.insert(item.clone())),
-                    Order::BeforeRenewal | Order::Unknown => self.end_as_lost(item, token),
+                    Order::BeforeRenewal | Order::Unknown => self.expire_as_lost(item, token),
                     Order::Last => {
                         self.forget(item, effects);
                         self.unreported.remove(item);
@@ -221,13 +223,13 @@ impl<G: Grant> Holdings<G> {
     }
 
     /// Returns the grant for a request that changes a held lock.
-    pub(super) fn change(&mut self, sent: Sent, item: &Item) -> Result<Changeable<G>, Refusal> {
+    pub(super) fn change(&mut self, sent: Sent, item: &Item) -> Result<ChangeResult<G>, Refusal> {
         match self.locks.get_mut(item) {
             Some(Lock::Granted(grant, guarantee)) if !grant.valid_for().is_zero() && !self.ending.contains(item) => {
-                Ok(if guarantee.on_change(sent) { Changeable::Held(grant.clone()) } else { Changeable::Overtaken })
+                Ok(if guarantee.on_change(sent) { ChangeResult::Held(grant.clone()) } else { ChangeResult::Overtaken })
             }
-            Some(Lock::Granted(..) | Lock::ConfirmedLost { .. }) => Ok(Changeable::Lost),
-            None if self.unreported.contains_key(item) => Ok(Changeable::Lost),
+            Some(Lock::Granted(..) | Lock::ConfirmedLost { .. }) => Ok(ChangeResult::Lost),
+            None if self.unreported.contains_key(item) => Ok(ChangeResult::Lost),
             _ => Err(Refusal::Conflict(format!("the session does not hold {item}"))),
         }
     }
@@ -251,7 +253,7 @@ impl<G: Grant> Holdings<G> {
     }
 
     /// Number of grants that the caller may rely on.
-    pub(super) fn granted(&self) -> usize {
+    pub(super) fn valid_grant_count(&self) -> usize {
         self.locks.values().filter(|lock| matches!(lock, Lock::Granted(..))).count() + self.replaced.len()
     }
 
@@ -288,7 +290,13 @@ impl<G: Grant> Holdings<G> {
 }
 
 /// Describes a held lock for a response. Every `valid_ms` comes from here, so that the guarantee covers all of them.
-fn guaranteed(grant: &impl Grant, guarantee: &mut Guarantee, lease: Duration, now: Duration, sent: Sent) -> HeldLock {
+fn describe_held_lock(
+    grant: &impl Grant,
+    guarantee: &mut Guarantee,
+    lease: Duration,
+    now: Duration,
+    sent: Sent,
+) -> HeldLock {
     // This request has just renewed the session, so its whole lease remains.
     let valid = grant.valid_for().min(lease);
     guarantee.extend(sent, now + valid);

@@ -213,7 +213,7 @@ pub(crate) enum Asked {
 
 /// The result of a request that changes a held lock.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Changeable<G> {
+pub(crate) enum ChangeResult<G> {
     Held(G),
     /// The caller has sent a later acquire or change, so this one does nothing.
     Overtaken,

@@ -6,7 +6,7 @@
 //!   request is waiting for a lock, because the open connection shows that the caller is alive.
 //! - **Repeating a request gives the same result.** A session that asks for a lock that it already holds gets the same
 //!   lock, and one that asks again while it is waiting joins its earlier request.
-//! - **A place in the queue outlives the request by [`PLACE_KEPT`].** A lock that is granted during this time is kept
+//! - **A place in the queue outlives the request by [`QUEUE_PLACE_TTL`].** A lock that is granted during this time is kept
 //!   for the session, and released if the session does not ask again.
 //! - **A lost lock is reported until the caller confirms the loss**, either by releasing the lock or by asking for it
 //!   again after a response has reported the loss. Its guard is kept until then, because the caller may still be using
@@ -29,17 +29,17 @@ use std::time::Duration;
 
 pub(crate) use guarantee::Sent;
 pub(crate) use messages::{
-    Asked, Changeable, Counts, Effect, Ending, Grant, GrantKind, HeldLock, Item, Locks, LostLock, NewSession, Refusal,
-    SessionKey, Skipped, WaitId, Wanted,
+    Asked, ChangeResult, Counts, Effect, Ending, Grant, GrantKind, HeldLock, Item, Locks, LostLock, NewSession,
+    Refusal, SessionKey, Skipped, WaitId, Wanted,
 };
 use session::Session;
 
 /// How long a session keeps its place in the queue after its request has ended.
-pub(crate) const PLACE_KEPT: Duration = Duration::from_secs(5);
+pub(crate) const QUEUE_PLACE_TTL: Duration = Duration::from_secs(5);
 /// How long an ended session is remembered, so that a repeated request to end it succeeds.
-const END_KEPT: Duration = Duration::from_secs(10);
+const ENDED_SESSION_TTL: Duration = Duration::from_secs(10);
 /// Maximum number of ended sessions to remember. They do not count as sessions.
-const ENDS_MAX: usize = 100_000;
+const ENDED_SESSIONS_MAX: usize = 100_000;
 /// Maximum number of sessions per service.
 pub(crate) const SESSIONS_MAX: usize = 10_000;
 /// Maximum number of locks per session, whether held, lost or waited for.
@@ -141,7 +141,7 @@ impl<G: Grant> Sessions<G> {
         let is_stopping = self.is_stopping;
         self.request(now, key, |session, effects| match session.join(now, sent, wanted, earlier, effects)? {
             Some(asked) => Ok(asked),
-            None if is_stopping && session.holdings.granted() == 0 => Err(Refusal::Stopping),
+            None if is_stopping && session.holdings.valid_grant_count() == 0 => Err(Refusal::Stopping),
             None => session.begin_wait(sent, wanted, effects).map(Asked::Waits),
         })
     }
@@ -155,10 +155,10 @@ impl<G: Grant> Sessions<G> {
     }
 
     /// Handles a caller that stops waiting. If `keeps_place` is set, the session keeps its place in the queue for
-    /// [`PLACE_KEPT`].
+    /// [`QUEUE_PLACE_TTL`].
     pub(crate) fn leave(&mut self, now: Duration, id: WaitId, keeps_place: bool) {
         if let Some(session) = self.sessions.get_mut(&id.session) {
-            session.leave(now, id, if keeps_place { now + PLACE_KEPT } else { now });
+            session.leave(now, id, if keeps_place { now + QUEUE_PLACE_TTL } else { now });
             self.settle(now, id.session);
         }
     }
@@ -194,7 +194,7 @@ impl<G: Grant> Sessions<G> {
         key: SessionKey,
         sent: Sent,
         item: &Item,
-    ) -> Result<Changeable<G>, Refusal> {
+    ) -> Result<ChangeResult<G>, Refusal> {
         self.request(now, key, |session, _| session.holdings.change(sent, item))
     }
 
@@ -206,7 +206,9 @@ impl<G: Grant> Sessions<G> {
         {
             self.settle(now, key);
         }
-        while self.ended_until.len() > ENDS_MAX || self.ended_until.front().is_some_and(|(until, _)| *until <= now) {
+        while self.ended_until.len() > ENDED_SESSIONS_MAX
+            || self.ended_until.front().is_some_and(|(until, _)| *until <= now)
+        {
             if let Some((_, key)) = self.ended_until.pop_front() {
                 self.ended.remove(&key);
             }
@@ -217,7 +219,9 @@ impl<G: Grant> Sessions<G> {
     pub(crate) fn stop(&mut self, now: Duration) {
         self.is_stopping = true;
         for key in self.sessions.keys().copied().collect::<Vec<_>>() {
-            if let Some(session) = self.sessions.get_mut(&key).filter(|session| session.holdings.granted() == 0) {
+            if let Some(session) =
+                self.sessions.get_mut(&key).filter(|session| session.holdings.valid_grant_count() == 0)
+            {
                 session.leave_queues(now, &mut self.effects);
                 self.settle(now, key);
             }
@@ -227,7 +231,8 @@ impl<G: Grant> Sessions<G> {
     /// Ends all sessions because the service is exiting. Never releases a lock that a caller may still rely on.
     pub(crate) fn finish(&mut self) {
         self.is_stopping = true;
-        for (key, holds) in self.sessions.iter().map(|(key, it)| (*key, it.holdings.granted() > 0)).collect::<Vec<_>>()
+        for (key, holds) in
+            self.sessions.iter().map(|(key, it)| (*key, it.holdings.valid_grant_count() > 0)).collect::<Vec<_>>()
         {
             self.remove(key, if holds { Ending::Abandoned } else { Ending::Closed });
         }
@@ -241,8 +246,8 @@ impl<G: Grant> Sessions<G> {
     pub(crate) fn counts(&self) -> Counts {
         let mut counts = Counts { sessions: self.sessions.len(), expired: self.expired, ..Counts::default() };
         for session in self.sessions.values() {
-            let held = session.holdings.granted();
-            let waiting = session.waited_for();
+            let held = session.holdings.valid_grant_count();
+            let waiting = session.awaited_lock_count();
             counts.held += held;
             counts.waiting += waiting;
             counts.busy += usize::from(held + waiting > 0);
@@ -292,7 +297,7 @@ impl<G: Grant> Sessions<G> {
         // until its last guarantee expires. With no timer left, no caller relies on its locks, and it can be removed.
         if session.is_closed && timer.is_none() {
             self.ended.insert(key);
-            self.ended_until.push_back((now + END_KEPT, key));
+            self.ended_until.push_back((now + ENDED_SESSION_TTL, key));
             self.remove(key, Ending::Closed);
         }
     }

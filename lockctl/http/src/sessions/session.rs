@@ -65,12 +65,12 @@ impl<G: Grant> Session<G> {
     }
 
     /// When the lease expires, or `None` while it is not running.
-    fn lease_end(&self) -> Option<Duration> {
+    fn lease_expiry(&self) -> Option<Duration> {
         (!self.is_closed && self.waits.iter().all(|wait| wait.callers == 0)).then_some(self.ends_at)
     }
 
     pub(super) fn is_over(&self, now: Duration) -> bool {
-        self.lease_end().is_some_and(|end| now >= end)
+        self.lease_expiry().is_some_and(|end| now >= end)
     }
 
     pub(super) fn renew(&mut self, now: Duration) {
@@ -78,7 +78,7 @@ impl<G: Grant> Session<G> {
     }
 
     /// Number of locks that the session is waiting for.
-    pub(super) fn waited_for(&self) -> usize {
+    pub(super) fn awaited_lock_count(&self) -> usize {
         self.waits.iter().map(|wait| wait.wanted.items.len()).sum()
     }
 
@@ -88,7 +88,7 @@ impl<G: Grant> Session<G> {
             wait.end(effects);
         }
         let places = self.waits.iter().filter(|wait| wait.callers == 0).map(|wait| wait.kept_until);
-        places.chain(self.holdings.expire(now, effects)).chain(self.lease_end()).min()
+        places.chain(self.holdings.expire(now, effects)).chain(self.lease_expiry()).min()
     }
 
     /// Whether the session has nothing to do with these locks: no grant, loss or wait, and no later release.
@@ -120,7 +120,7 @@ impl<G: Grant> Session<G> {
         // loss.
         if earlier.is_none() {
             for item in &wanted.items {
-                self.holdings.on_asked_again(sent, item, effects);
+                self.holdings.on_repeated_acquire(sent, item, effects);
             }
         }
 
@@ -191,7 +191,7 @@ impl<G: Grant> Session<G> {
                 _ => Refusal::Conflict(reason),
             });
         }
-        self.holdings.make_room(self.waited_for() + wanted.items.len())?;
+        self.holdings.make_room(self.awaited_lock_count() + wanted.items.len())?;
         self.last_wait.number += 1;
         self.waits.push(Wait {
             id: self.last_wait,
@@ -255,7 +255,7 @@ impl<G: Grant> Session<G> {
     /// Cancels the requests that are waiting for other holders. A run or claim continues, because it only waits briefly
     /// and may already have used up its period or ticket.
     pub(super) fn leave_queues(&mut self, now: Duration, effects: &mut Vec<Effect<G>>) {
-        if self.lease_end().is_none() {
+        if self.lease_expiry().is_none() {
             self.renew(now);
         }
         let is_queued =

@@ -13,7 +13,7 @@ const NAMES_KEPT: usize = 5000;
 
 /// A session that is a holder or a waiter.
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct Who {
+pub(super) struct SessionIdentity {
     pub(super) session: SessionId,
     pub(super) client: String,
     pub(super) host: String,
@@ -23,7 +23,7 @@ pub(super) struct Who {
 struct Change {
     at_ms: u64,
     what: &'static str,
-    who: Who,
+    who: SessionIdentity,
 }
 
 /// Times are in ms since the service started.
@@ -36,7 +36,7 @@ pub(super) struct History {
 }
 
 impl History {
-    pub(super) fn add(&mut self, resource: Resource, what: &'static str, who: Who, now_ms: u64) {
+    pub(super) fn add(&mut self, resource: Resource, what: &'static str, who: SessionIdentity, now_ms: u64) {
         let mut changes = self.newer.remove(&resource).or_else(|| self.older.remove(&resource)).unwrap_or_default();
         changes.truncate(CHANGES_MAX - 1);
         changes.push_front(Change { at_ms: now_ms, what, who });

@@ -18,7 +18,7 @@ const SHOWN_FOR: Duration = Duration::from_secs(5);
 /// Maximum number of locks that count as shown, which is four pages.
 const SHOWN_MAX: usize = 200;
 /// Maximum number of shown locks to query per refresh. Each query is an op in the cluster's log.
-const QUESTIONS_MAX: usize = 5;
+const QUERIES_PER_REFRESH_MAX: usize = 5;
 
 #[derive(Default)]
 pub(super) struct HolderFacts {
@@ -114,7 +114,7 @@ impl ShownLocks {
         reader: &Operator,
         prefixes: &[String],
     ) -> BTreeMap<LockName, BTreeMap<SessionId, u64>> {
-        let names = self.next_questions(prefixes);
+        let names = self.next_locks_to_query(prefixes);
         let answers = join_all(names.iter().map(|name| blockers::forced_holders(reader, name))).await;
         let mut locks = self.0.lock();
         for (name, answer) in names.iter().zip(answers) {
@@ -128,14 +128,14 @@ impl ShownLocks {
 
     /// The locks with the oldest results, plus all that were forced, because their mark must be removed as soon as it
     /// is out of date.
-    fn next_questions(&self, prefixes: &[String]) -> Vec<LockName> {
+    fn next_locks_to_query(&self, prefixes: &[String]) -> Vec<LockName> {
         let mut locks = self.0.lock();
         locks.retain(|name, lock| {
             lock.shown.elapsed() < SHOWN_FOR && prefixes.iter().any(|prefix| name.as_str().starts_with(prefix))
         });
         let (forced, mut others): (Vec<_>, Vec<_>) = locks.iter().partition(|(_, lock)| !lock.forced.is_empty());
         others.sort_by_key(|(_, lock)| lock.asked);
-        others.truncate(QUESTIONS_MAX);
+        others.truncate(QUERIES_PER_REFRESH_MAX);
         forced.into_iter().chain(others).map(|(name, _)| name.clone()).collect()
     }
 }

@@ -14,7 +14,7 @@ use lock_client::{
 };
 use serde_json::{Value, json};
 
-use super::history::{History, Who};
+use super::history::{History, SessionIdentity};
 use super::holders::{HolderFacts, ShownLocks};
 use super::search::{Matcher, Party, is_exact, page};
 use crate::listed::{self, Usage};
@@ -44,7 +44,7 @@ fn to_horizon(since_ms: &mut u64, now_ms: u64) {
 
 impl Index {
     /// Builds an index of just the locks and semaphores that have waiters, which the cluster can list quickly.
-    pub(super) fn of_queues(queues: &[WaitQueue], now_ms: u64) -> Self {
+    pub(super) fn from_queues(queues: &[WaitQueue], now_ms: u64) -> Self {
         let mut locks = Vec::new();
         let mut semaphores = Vec::new();
         for queue in queues {
@@ -132,7 +132,7 @@ impl Index {
         }
         let find = |state: &WatchedState| {
             let row = Row::Lock(state.locks.get(&event.name)?);
-            row.holders().chain(row.waiters()).find(|party| party.session == event.session()).map(Party::who)
+            row.holders().chain(row.waiters()).find(|party| party.session == event.session()).map(Party::identity)
         };
         // A session that leaves only appears in the old state, and one that arrives only in the new state.
         let before = find(state);
@@ -152,8 +152,12 @@ impl Index {
             _ => "lost",
         };
         let name = permit.name.clone();
-        let who =
-            Who { session: permit.session, client: permit.client.clone(), host: permit.host.clone(), pid: permit.pid };
+        let who = SessionIdentity {
+            session: permit.session,
+            client: permit.client.clone(),
+            host: permit.host.clone(),
+            pid: permit.pid,
+        };
         self.history.add(Resource::Semaphore(name.clone()), what, who, now_ms);
         to_horizon(&mut permit.since_ms, now_ms);
         let semaphore = semaphores.entry(name.clone()).or_insert_with(|| listed::unused(name.clone()));
@@ -387,7 +391,7 @@ mod tests {
                 offset: 0,
                 limit: 9,
             };
-            let index = Index::of_queues(&queues, 1000);
+            let index = Index::from_queues(&queues, 1000);
             index.search(&search, 1500, &HolderFacts::default(), &ShownLocks::default(), |_| false)["rows"].take()
         };
         let all = rows("");

@@ -35,7 +35,7 @@ use crate::scope::{Prefixes, Scope};
 use crate::sessions::Refusal;
 
 /// The service drops its copy after this long without a request.
-const UNUSED_MAX: Duration = Duration::from_secs(600);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a search waits for the initial load. After that, it only covers resources that have waiters.
 const LOAD_WAIT: Duration = Duration::from_millis(500);
 /// How often such a request checks whether the load has finished.
@@ -121,7 +121,7 @@ impl Survey {
         let shown = Arc::clone(&self.shown);
         let read = async move { HolderFacts::read(&reader?, &scope, &shown).await };
         let Latest { copy: facts, updated_ms, problem } = self.holders.get(read).await;
-        let loaded = self.loaded(prefixes).await?;
+        let loaded = self.lock_when_loaded(prefixes).await?;
         let is_partial = loaded.is_none();
         let is_stale = self.problem().is_some() || problem.is_some() || facts.is_none();
         let index = match loaded {
@@ -151,13 +151,13 @@ impl Survey {
     async fn index_of_queues(&self, prefixes: &[String]) -> Result<OwnedMutexGuard<Index>, Refusal> {
         let graph = self.cluster.reader()?.wait_graph_among(prefixes).await?;
         // The mutex is only there to give it the same type as the shared index.
-        Ok(Arc::new(Mutex::new(Index::of_queues(graph.queues(), self.now_ms()))).lock_owned().await)
+        Ok(Arc::new(Mutex::new(Index::from_queues(graph.queues(), self.now_ms()))).lock_owned().await)
     }
 
     /// The recent changes to a lock or semaphore.
     pub(crate) async fn changes(&self, resource: &Resource) -> Result<Value, Refusal> {
         self.used.notify_one();
-        let loaded = self.loaded(&self.scope.around(resource.name().as_str()).await?).await?;
+        let loaded = self.lock_when_loaded(&self.scope.prefixes_if_in_scope(resource.name().as_str()).await?).await?;
         let index = loaded.ok_or_else(|| {
             Refusal::Unavailable("the service is still loading the locks; retry in a few seconds".to_owned())
         })?;
@@ -188,7 +188,7 @@ impl Survey {
 
     /// Waits until all prefixes are loaded into the index, and locks it. Returns `None` if that takes longer than
     /// [`LOAD_WAIT`].
-    async fn loaded(&self, prefixes: &[String]) -> Result<Option<OwnedMutexGuard<Index>>, Refusal> {
+    async fn lock_when_loaded(&self, prefixes: &[String]) -> Result<Option<OwnedMutexGuard<Index>>, Refusal> {
         let end = Instant::now() + LOAD_WAIT;
         loop {
             let index = Arc::clone(&self.index).lock_owned().await;
@@ -210,7 +210,7 @@ impl Survey {
     }
 
     /// Keeps the index up to date, starting with the first request. Drops all copies when the scope changes, or after
-    /// [`UNUSED_MAX`] without a request.
+    /// [`IDLE_TIMEOUT`] without a request.
     async fn follow_while_used(self: Arc<Self>) {
         loop {
             self.used.notified().await;
@@ -220,7 +220,7 @@ impl Survey {
             tokio::select! {
                 _ = join_all(followers) => {}
                 () = self.scope.changed(&prefixes) => self.used.notify_one(),
-                () = async { while timeout(UNUSED_MAX, self.used.notified()).await.is_ok() {} } => {}
+                () = async { while timeout(IDLE_TIMEOUT, self.used.notified()).await.is_ok() {} } => {}
             }
             *self.index.lock().await = Index::default();
             self.problems.lock().clear();
@@ -232,7 +232,7 @@ impl Survey {
 
     async fn follow_locks(&self, prefix: &str) {
         loop {
-            let reader = self.cluster.connected().await;
+            let reader = self.cluster.wait_for_reader().await;
             // Members running the first version don't support watches, and a watch can also be rejected by a quota.
             if self.watch_locks(&reader, prefix).await.is_err() {
                 let problem = match reader.locks(prefix).await {
@@ -273,7 +273,7 @@ impl Survey {
     /// either.
     async fn follow_semaphores(&self, prefix: &str) {
         loop {
-            let reader = self.cluster.connected().await;
+            let reader = self.cluster.wait_for_reader().await;
             let mut watch = reader.watch_semaphores(prefix);
             let mut rate = Rate::new();
             while rate.allows_one_more() {

@@ -8,7 +8,7 @@ use lock_client::{Job, Mark, SessionEntry, SessionId};
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::history::Who;
+use super::history::SessionIdentity;
 use crate::jobs::{listed, urgency};
 use crate::requests::{Search, Sort};
 
@@ -24,8 +24,13 @@ pub(super) struct Party<'a> {
 }
 
 impl Party<'_> {
-    pub(super) fn who(self) -> Who {
-        Who { session: self.session, client: self.client.to_owned(), host: self.host.to_owned(), pid: self.pid }
+    pub(super) fn identity(self) -> SessionIdentity {
+        SessionIdentity {
+            session: self.session,
+            client: self.client.to_owned(),
+            host: self.host.to_owned(),
+            pid: self.pid,
+        }
     }
 }
 
@@ -198,7 +203,7 @@ mod tests {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
         #[test]
-        fn a_page_is_a_part_of_the_sorted_list(
+        fn a_page_is_a_slice_of_the_sorted_list(
             mut rows in prop::collection::vec(any::<u8>(), 0..40), offset in 0..50usize, limit in 1..20usize, reverse: bool,
         ) {
             let search = Search { list: List::Locks, text: String::new(), sort: Sort::Name, reverse, offset, limit };

@@ -203,17 +203,17 @@ impl Cluster {
     }
 
     /// Whether any member responded.
-    pub(crate) fn is_answered(&self) -> bool {
+    pub(crate) fn has_any_response(&self) -> bool {
         statuses(&self.reports).next().is_some()
     }
 
     /// The address at which each member responded, keyed by member id.
-    pub(crate) fn answered(&self) -> BTreeMap<u64, String> {
+    pub(crate) fn responding_members(&self) -> BTreeMap<u64, String> {
         self.reports.iter().filter_map(|(address, report)| Some((report.as_ref().ok()?.id, address.clone()))).collect()
     }
 
     /// Like `answered`, but without the processes that the latest view does not list.
-    pub(crate) fn answered_in_view(&self) -> BTreeMap<u64, &str> {
+    pub(crate) fn responding_members_in_view(&self) -> BTreeMap<u64, &str> {
         let Some(view) = newest_view(&self.reports) else { return BTreeMap::new() };
         let answer_of = |member: &ViewMember| {
             let status = report_of(&self.reports, view, member)?;
@@ -274,11 +274,11 @@ impl Cluster {
 
     /// Whether the cluster can handle operator calls and, if not, why.
     pub(crate) fn verdict(&self) -> Verdict {
-        if !self.is_answered() {
+        if !self.has_any_response() {
             return Verdict { serves: false, lines: vec!["not serving: no member is responding".to_owned()] };
         }
         let Some(view) = &self.status.view else {
-            let lines = [vec!["not serving: the cluster has not formed yet".to_owned()], self.waits()].concat();
+            let lines = [vec!["not serving: the cluster has not formed yet".to_owned()], self.wait_lines()].concat();
             return Verdict { serves: false, lines };
         };
 
@@ -294,11 +294,14 @@ impl Cluster {
         // Hidden members were not queried, so counting the responses would be misleading.
         if let Some(id) = self.status.reported_by {
             let summary = format!("not serving: member {id} cannot reach an active primary");
-            return Verdict { serves: false, lines: [vec![summary], self.silent_members(), self.waits()].concat() };
+            return Verdict {
+                serves: false,
+                lines: [vec![summary], self.silent_members(), self.wait_lines()].concat(),
+            };
         }
 
         let summary = self.outage_summary(view);
-        let lines = [vec![summary], self.silent_members(), self.waits(), self.unreached_primary()].concat();
+        let lines = [vec![summary], self.silent_members(), self.wait_lines(), self.unreached_primary_lines()].concat();
         Verdict { serves: false, lines }
     }
 
@@ -306,7 +309,7 @@ impl Cluster {
     fn serving_summary(&self, view: &View) -> String {
         let in_sync = view.in_sync.len();
         let all = self.status.members.len();
-        let state = if self.is_restored() { "not serving: waiting after a restore;" } else { "serving:" };
+        let state = if self.is_in_waiting_period() { "not serving: waiting after a restore;" } else { "serving:" };
         format!("{state} view {}, primary {}, {in_sync} of {all} members in sync", view.id, view.primary)
     }
 
@@ -341,8 +344,8 @@ impl Cluster {
 
     /// The verdict for an operator. With two active clusters, a summary would count the members of both. The web page
     /// recognizes that case by the word "unsafe".
-    pub(crate) fn verdict_on_all(&self) -> Verdict {
-        let Some(summary) = self.two_clusters() else { return self.verdict() };
+    pub(crate) fn verdict_for_operators(&self) -> Verdict {
+        let Some(summary) = self.two_clusters_warning() else { return self.verdict() };
         // The primary of a restored cluster says which of the two to keep, but only until its waiting period starts
         // counting down.
         let advice = statuses(&self.reports).filter(|status| waits_for_old_members(status)).filter_map(wait_line);
@@ -352,19 +355,19 @@ impl Cluster {
     /// The verdict shown in the status. During the waiting period after a restore, the cluster commits but has no
     /// sessions.
     pub(crate) fn verdict_for_clients(&self) -> Verdict {
-        let verdict = self.verdict_on_all();
-        Verdict { serves: verdict.serves && !self.is_restored(), ..verdict }
+        let verdict = self.verdict_for_operators();
+        Verdict { serves: verdict.serves && !self.is_in_waiting_period(), ..verdict }
     }
 
     /// A warning for the operator if several clusters are active.
-    pub(crate) fn two_clusters(&self) -> Option<String> {
+    pub(crate) fn two_clusters_warning(&self) -> Option<String> {
         let serving = statuses(&self.reports).filter(|status| status.serving);
         let count = serving.map(|status| status.cluster).collect::<BTreeSet<_>>().len();
         (count > 1).then(|| format!("unsafe: {count} clusters are active and can grant the same lock; {TWO_CLUSTERS}"))
     }
 
     /// Whether a primary is in its waiting period after a restore.
-    pub(crate) fn is_restored(&self) -> bool {
+    pub(crate) fn is_in_waiting_period(&self) -> bool {
         statuses(&self.reports).any(waits_after_restore)
     }
 
@@ -378,7 +381,7 @@ impl Cluster {
     }
 
     /// A line for each backup that is in contact with the primary while we are not.
-    fn unreached_primary(&self) -> Vec<String> {
+    fn unreached_primary_lines(&self) -> Vec<String> {
         let Some(view) = &self.status.view else { return Vec::new() };
         // No other address would help with an outdated primary.
         if self.primary().is_some() || self.is_primary_outdated {
@@ -437,7 +440,7 @@ impl Cluster {
         silent.map(line).collect()
     }
 
-    fn waits(&self) -> Vec<String> {
+    fn wait_lines(&self) -> Vec<String> {
         statuses(&self.reports).filter_map(wait_line).collect()
     }
 }

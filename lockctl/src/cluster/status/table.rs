@@ -22,7 +22,7 @@ impl Cluster {
         ];
         let has_addresses = self.status.members.iter().any(|member| !member.address.is_empty());
         let shown = columns.map(|(title, _)| !hidden.contains(&title) && (has_addresses || title != "ADDRESS"));
-        let mut table = Table::new(&only(shown, columns));
+        let mut table = Table::new(&filter_shown(shown, columns));
         for member in &self.status.members {
             let cells = [
                 or_empty(member.id),
@@ -34,14 +34,14 @@ impl Cluster {
                 or_empty(member.state_hash.as_ref()),
                 or_empty(member.durability.as_ref()),
             ];
-            table.styled_row(style(member.role), only(shown, cells));
+            table.styled_row(style(member.role), filter_shown(shown, cells));
         }
         table
     }
 }
 
 /// Keeps only the items that are shown.
-fn only<T, const N: usize>(shown: [bool; N], items: [T; N]) -> Vec<T> {
+fn filter_shown<T, const N: usize>(shown: [bool; N], items: [T; N]) -> Vec<T> {
     items.into_iter().zip(shown).filter_map(|(item, is_shown)| is_shown.then_some(item)).collect()
 }
 

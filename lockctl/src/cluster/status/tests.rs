@@ -36,7 +36,7 @@ fn a_second_cluster_is_unsafe_only_if_it_serves() {
         let (address, other) = report(3, role, Some(view(1, 3)));
         let other = (address, other.map(|status| MemberStatus { cluster: 8, ..status }));
         let own = [report(1, Role::Primary, Some(view(4, 1))), report(2, Role::Backup, Some(view(4, 1)))];
-        Cluster::new([own.to_vec(), vec![other]].concat()).verdict_on_all()
+        Cluster::new([own.to_vec(), vec![other]].concat()).verdict_for_operators()
     };
     assert!(verdict(Role::Backup).serves);
     let lines = vec![format!("unsafe: 2 clusters are active and can grant the same lock; {TWO_CLUSTERS}")];
@@ -44,7 +44,7 @@ fn a_second_cluster_is_unsafe_only_if_it_serves() {
 }
 
 #[test]
-fn the_verdict_on_two_clusters_has_only_the_advice_of_the_one_that_waits_for_members() {
+fn the_verdict_on_two_clusters_only_shows_advice_from_the_one_waiting_for_members() {
     let advice = "restored from a backup, and waiting for members 1, 2: keep that one";
     let (address, restored) = report(3, Role::Primary, Some(view(1, 3)));
     let restored = restored.map(|status| MemberStatus { cluster: 8, waits_for: Some(advice.into()), ..status });
@@ -52,11 +52,11 @@ fn the_verdict_on_two_clusters_has_only_the_advice_of_the_one_that_waits_for_mem
     let (other_address, other) = report(1, Role::Primary, Some(view(4, 1)));
     let other = other.map(|status| MemberStatus { waits_for: Some(countdown.into()), ..status });
     let cluster = Cluster::new(vec![(other_address, other), (address, restored)]);
-    assert_eq!(cluster.verdict_on_all().lines[1..], [format!("member 3: {advice}")]);
+    assert_eq!(cluster.verdict_for_operators().lines[1..], [format!("member 3: {advice}")]);
 }
 
 #[test]
-fn the_newest_view_counts_and_an_old_primary_is_not_shown_as_one() {
+fn the_newest_view_wins_and_a_former_primary_is_not_shown_as_primary() {
     let reports =
         vec![report(1, Role::Primary, Some(view(3, 1))), report(2, Role::Primary, Some(view(4, 2))), silent(3)];
     let cluster = Cluster::new(reports);
@@ -97,7 +97,7 @@ fn a_primary_that_opens_no_sessions_says_so() {
 }
 
 #[test]
-fn the_json_has_exactly_the_promised_keys_and_nulls_for_the_unreachable() {
+fn the_json_has_exactly_the_documented_keys_and_nulls_for_unreachable_members() {
     let cluster = Cluster::new(vec![report(1, Role::Primary, Some(view(4, 1))), silent(3)]);
     let json = serde_json::to_string(&cluster.status).expect("plain data");
     let down = |id| {
@@ -115,7 +115,7 @@ fn the_json_has_exactly_the_promised_keys_and_nulls_for_the_unreachable() {
 }
 
 #[test]
-fn a_primary_without_a_majority_does_not_serve_whatever_it_says() {
+fn a_primary_without_a_majority_is_not_serving_whatever_it_reports() {
     let mut cluster = Cluster::new(vec![report(1, Role::Primary, Some(view(4, 1))), silent(2), silent(3)]);
     let verdict = cluster.verdict();
     assert_eq!((verdict.serves, verdict.lines.len()), (false, 3));
@@ -127,7 +127,7 @@ fn a_primary_without_a_majority_does_not_serve_whatever_it_says() {
 }
 
 #[test]
-fn the_majority_counts_voters_that_answer_and_no_learner() {
+fn the_majority_counts_responding_voters_but_not_learners() {
     let of_five = |answering: &[u64]| {
         let mut view = view(4, 1);
         view.in_sync = vec![1, 2, 3, 4, 5];
@@ -148,7 +148,7 @@ fn the_majority_counts_voters_that_answer_and_no_learner() {
 }
 
 #[test]
-fn a_backup_that_hears_from_a_primary_which_this_host_does_not_reach_is_reported() {
+fn a_backup_in_contact_with_a_primary_that_this_host_cannot_reach_is_reported() {
     let mut reports = vec![silent(1), report(2, Role::Backup, Some(view(4, 1))), silent(3)];
     assert_eq!(Cluster::new(reports.clone()).verdict().lines.len(), 4);
     if let Ok(status) = &mut reports[1].1 {
@@ -160,7 +160,7 @@ fn a_backup_that_hears_from_a_primary_which_this_host_does_not_reach_is_reported
 }
 
 #[test]
-fn behind_an_outdated_primary_only_a_member_that_reaches_it_is_in_sync() {
+fn with_an_outdated_primary_only_members_that_reach_it_are_in_sync() {
     for (primary_role, in_sync) in [(Role::Unreachable, vec![]), (Role::Primary, vec![2])] {
         let mut own_view = view(4, 1);
         own_view.members[0].role = primary_role;
@@ -182,7 +182,7 @@ fn a_cluster_without_a_view_says_what_its_members_wait_for() {
 }
 
 #[test]
-fn the_primary_is_asked_where_it_answered_and_not_where_the_view_lists_it() {
+fn the_primary_is_queried_at_the_address_that_responded_not_the_one_in_the_view() {
     let (_, status) = report(1, Role::Primary, Some(view(4, 1)));
     let cluster = Cluster::new(vec![("published:1".to_owned(), status), silent(2)]);
     assert_eq!(cluster.primary(), Some("published:1"));
@@ -215,7 +215,7 @@ fn the_hash_of_a_witness_causes_no_warning() {
 }
 
 #[test]
-fn states_that_differ_at_one_op_and_several_clusters_cause_warnings() {
+fn diverged_states_and_mixed_clusters_cause_warnings() {
     let mut other = report(2, Role::Backup, Some(view(4, 1)));
     if let Ok(status) = &mut other.1 {
         status.state_hash = "bb".into();
@@ -227,7 +227,7 @@ fn states_that_differ_at_one_op_and_several_clusters_cause_warnings() {
 }
 
 #[test]
-fn a_replaced_process_does_not_stand_for_its_successor() {
+fn a_replaced_process_is_not_mistaken_for_its_successor() {
     for (role, old_view) in [(Role::Backup, 1), (Role::Leaving, 4)] {
         let replaced = report(2, role, Some(view(old_view, 1))).1.map(|status| MemberStatus { pid: 9, ..status });
         for (successor, pid) in [(silent(2), None), (report(2, Role::Backup, Some(view(4, 1))), Some(102))] {

@@ -17,7 +17,7 @@ impl Cluster {
     /// Warnings about the setup, about replaced processes, about members whose states differ at the
     /// same op, and about endpoints that belong to several clusters.
     pub(crate) fn warnings(&self) -> Vec<String> {
-        let mut warnings = [self.setup_warnings.clone(), self.strays()].concat();
+        let mut warnings = [self.setup_warnings.clone(), self.stray_process_warnings()].concat();
         warnings.extend(self.status.level.as_ref().and_then(|level| level.warning.clone()));
         warnings.extend(self.mixed_modes());
         warnings.extend(self.diverged_states());
@@ -89,7 +89,7 @@ impl Cluster {
     }
 
     /// A line for each process that has a member's id, but does not count as that member.
-    fn strays(&self) -> Vec<String> {
+    fn stray_process_warnings(&self) -> Vec<String> {
         let line = |(address, report): &Report| {
             let status = report.as_ref().ok()?;
             let member = self.status.members.iter().find(|member| member.id == Some(status.id))?;

@@ -23,12 +23,12 @@ pub(super) struct Latencies(Histogram<u64>);
 
 impl Latencies {
     pub(super) fn new() -> Result<Self, Failure> {
-        Histogram::new_with_max(LATENCY_MAX_NS, 3).map(Latencies).map_err(no_histogram)
+        Histogram::new_with_max(LATENCY_MAX_NS, 3).map(Latencies).map_err(histogram_failure)
     }
 
     pub(super) fn merged(parts: &[Latencies]) -> Result<Self, Failure> {
         let mut all = Latencies::new()?;
-        parts.iter().try_for_each(|part| all.0.add(&part.0)).map_err(no_histogram)?;
+        parts.iter().try_for_each(|part| all.0.add(&part.0)).map_err(histogram_failure)?;
         Ok(all)
     }
 
@@ -47,7 +47,7 @@ impl Latencies {
     }
 }
 
-fn no_histogram(error: impl std::fmt::Display) -> Failure {
+fn histogram_failure(error: impl std::fmt::Display) -> Failure {
     Failure::system(format!("cannot record latencies: {error}"))
 }
 
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_percentiles_of_several_clients_are_those_of_all_their_times() {
+    fn percentiles_of_several_clients_cover_all_their_samples() {
         let [mut fast, mut slow] = [(); 2].map(|()| Latencies::new().expect("valid limits"));
         for _ in 0..90 {
             fast.record(Duration::from_nanos(120));

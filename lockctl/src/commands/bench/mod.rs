@@ -17,7 +17,7 @@ use serde::Serialize;
 use crate::cluster::observer;
 use crate::cluster::session::{close, connect_with};
 use crate::commands::bench::latency::{Latencies, Latency};
-use crate::commands::bench::workloads::{Measured, Workload};
+use crate::commands::bench::workloads::{Workload, WorkloadResult};
 use crate::options::arguments::{Bench, Common};
 use crate::options::values::is_local;
 use crate::output::failure::{Failure, exit};
@@ -30,7 +30,7 @@ const LEASE: Duration = Duration::from_secs(15);
 /// Cache settings for the clients that always cache: the number of locks, and their maximum idle time.
 const CACHE: (usize, Duration) = (100_000, Duration::from_secs(3600));
 /// Number of cached acquires between clock reads.
-const ROUND: u32 = 20_000;
+const ACQUIRES_PER_ROUND: u32 = 20_000;
 /// How long the failover measurement runs before the primary is killed.
 const BEFORE_KILL: Duration = Duration::from_secs(1);
 /// How long the failover measurement continues after the first grant that follows the kill. That grant may still come
@@ -43,7 +43,7 @@ const SERVER: &str = "lock-server";
 
 /// What `bench --json` prints.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-struct Figures {
+struct BenchResults {
     cached_ns: f64,
     uncached_us: Latency,
     uncached_per_s: f64,
@@ -59,10 +59,10 @@ struct Figures {
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
 struct Workloads {
-    each_name_once: Measured,
-    names_move: Measured,
-    names_stay: Measured,
-    permits: Measured,
+    each_name_once: WorkloadResult,
+    names_move: WorkloadResult,
+    names_stay: WorkloadResult,
+    permits: WorkloadResult,
 }
 
 /// `lockctl bench`: measures each workload in new sessions with the default settings, and then runs the other
@@ -115,20 +115,20 @@ async fn measure(
     clients: &[LockClient],
     primary: Option<Pid>,
     workloads: Workloads,
-) -> Result<Figures, Failure> {
+) -> Result<BenchResults, Failure> {
     let Some(client) = clients.first() else { return Err(Failure::usage("no client")) };
     let names = Names::new(options, clients);
-    let cached_ns = cached(client, &names, options.duration).await?;
-    let uncached_us = uncached(client, &names, options.duration).await?;
+    let cached_ns = measure_cached(client, &names, options.duration).await?;
+    let uncached_us = measure_uncached(client, &names, options.duration).await?;
     let in_flight = options.in_flight;
     let acquired = per_second(clients, options.duration, &Work::Throughput { names: &names, in_flight })?;
     let hand_over = Work::HandOver { name: names.new_name(), last: AtomicU64::default() };
     let changes = per_second(clients, options.duration, &hand_over)?;
     let fail_over_gap_ms = match primary {
-        Some(pid) => Some(gap(client, &names, pid).await?.as_secs_f64() * 1e3),
+        Some(pid) => Some(measure_failover_gap(client, &names, pid).await?.as_secs_f64() * 1e3),
         None => None,
     };
-    Ok(Figures {
+    Ok(BenchResults {
         cached_ns: rounded(cached_ns),
         uncached_us,
         uncached_per_s: rounded(acquired),
@@ -166,7 +166,7 @@ impl Names {
 }
 
 /// Median time to acquire and release a cached lock, in ns.
-async fn cached(client: &LockClient, names: &Names, duration: Duration) -> Result<f64, Failure> {
+async fn measure_cached(client: &LockClient, names: &Names, duration: Duration) -> Result<f64, Failure> {
     let lock = client.lock(names.new_name())?;
     drop(lock.acquire(Mode::Exclusive).await?);
     let mut rounds = Vec::new();
@@ -180,7 +180,7 @@ async fn cached(client: &LockClient, names: &Names, duration: Duration) -> Resul
 
 fn cached_round(lock: &Lock) -> Result<f64, Failure> {
     let begun = Instant::now();
-    for _ in 0..ROUND {
+    for _ in 0..ACQUIRES_PER_ROUND {
         let guard = lock.acquire_cached(Mode::Exclusive);
         drop(guard.ok_or_else(|| {
             Failure::new(
@@ -189,10 +189,10 @@ fn cached_round(lock: &Lock) -> Result<f64, Failure> {
             )
         })?);
     }
-    Ok(begun.elapsed().as_secs_f64() * 1e9 / f64::from(ROUND))
+    Ok(begun.elapsed().as_secs_f64() * 1e9 / f64::from(ACQUIRES_PER_ROUND))
 }
 
-async fn uncached(client: &LockClient, names: &Names, duration: Duration) -> Result<Latency, Failure> {
+async fn measure_uncached(client: &LockClient, names: &Names, duration: Duration) -> Result<Latency, Failure> {
     let mut latencies = Latencies::new()?;
     let begun = Instant::now();
     while begun.elapsed() < duration || latencies.is_empty() {
@@ -217,7 +217,7 @@ enum Work<'a> {
 /// Returns the total events per second across all clients.
 fn per_second(clients: &[LockClient], duration: Duration, work: &Work<'_>) -> Result<f64, Failure> {
     let begun = Instant::now();
-    let events = on_threads(clients, async |client| Ok(work.go_on(client, begun + duration).await?))?;
+    let events = on_threads(clients, async |client| Ok(work.run_until(client, begun + duration).await?))?;
     Ok(events.iter().sum::<u64>() as f64 / begun.elapsed().as_secs_f64())
 }
 
@@ -241,10 +241,10 @@ fn on_threads<T: Send>(
 }
 
 impl Work<'_> {
-    async fn go_on(&self, client: &LockClient, until: Instant) -> Result<u64, AcquireError> {
+    async fn run_until(&self, client: &LockClient, until: Instant) -> Result<u64, AcquireError> {
         match self {
             Work::Throughput { names, in_flight } => {
-                let tasks = (0..*in_flight).map(|_| take_new(client, names, until));
+                let tasks = (0..*in_flight).map(|_| acquire_new_locks(client, names, until));
                 Ok(try_join_all(tasks).await?.into_iter().sum())
             }
             Work::HandOver { name, last } => {
@@ -263,7 +263,7 @@ impl Work<'_> {
     }
 }
 
-async fn take_new(client: &LockClient, names: &Names, until: Instant) -> Result<u64, AcquireError> {
+async fn acquire_new_locks(client: &LockClient, names: &Names, until: Instant) -> Result<u64, AcquireError> {
     let mut taken = 0;
     while Instant::now() < until {
         drop(client.acquire(names.new_name(), Mode::Exclusive).await?);
@@ -299,7 +299,7 @@ async fn primary_to_kill(common: &Common) -> Result<Pid, Failure> {
 
 /// Kills the primary while a client acquires new locks. Returns the longest time between two grants
 /// after that.
-async fn gap(client: &LockClient, names: &Names, primary: Pid) -> Result<Duration, Failure> {
+async fn measure_failover_gap(client: &LockClient, names: &Names, primary: Pid) -> Result<Duration, Failure> {
     let begun = Instant::now();
     let mut killed: Option<Instant> = None;
     let mut last = begun;
@@ -324,7 +324,7 @@ async fn gap(client: &LockClient, names: &Names, primary: Pid) -> Result<Duratio
     }
 }
 
-impl Figures {
+impl BenchResults {
     fn table(&self) -> Table {
         let mut table = Table::new(&[("MEASURED", Align::Left), ("FIGURE", Align::Right), ("UNIT", Align::Left)]);
         let mut row = |what: &str, figure: f64, unit: &str| {
@@ -360,7 +360,7 @@ impl Figures {
             ("names stay", names_stay),
             ("permits, limit 1000", permits),
         ];
-        for (name, Measured { per_s, under_load_us: load, alone_us: alone }) in rows {
+        for (name, WorkloadResult { per_s, under_load_us: load, alone_us: alone }) in rows {
             let figures = [alone.p50, alone.p99, load.p50, load.p99, *per_s].map(number);
             table.row([name.to_owned()].into_iter().chain(figures));
         }
@@ -380,10 +380,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_table_has_a_line_for_each_figure() {
+    fn the_table_has_a_line_for_each_result() {
         let latency = |p50, p99| Latency { p50, p99, count: 1 };
-        let measured = |per_s| Measured { per_s, under_load_us: latency(3000.0, 4000.0), alone_us: latency(0.12, 2.0) };
-        let mut figures = Figures {
+        let measured =
+            |per_s| WorkloadResult { per_s, under_load_us: latency(3000.0, 4000.0), alone_us: latency(0.12, 2.0) };
+        let mut figures = BenchResults {
             cached_ns: 81.25,
             uncached_us: Latency { p50: 210.0, p99: 900.0, count: 9000 },
             uncached_per_s: 123_456.7,

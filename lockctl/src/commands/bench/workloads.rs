@@ -16,11 +16,11 @@ use crate::options::arguments::Bench;
 use crate::output::failure::Failure;
 
 /// Number of names shared by all clients.
-const MOVING_NAMES: usize = 2000;
+const SHARED_NAMES: usize = 2000;
 /// Number of names private to each client.
-const OWN_NAMES: usize = 250;
+const PRIVATE_NAMES: usize = 250;
 /// Fraction of the acquires in [`Workload::NamesStay`] that use one of the client's own names.
-const OWN_SHARE: f64 = 0.95;
+const PRIVATE_FRACTION: f64 = 0.95;
 
 /// The semaphore's limit.
 const PERMIT_LIMIT: u32 = 1000;
@@ -42,7 +42,7 @@ pub(super) enum Workload {
 
 /// The results of one workload. Each latency covers an acquire and the release call.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub(super) struct Measured {
+pub(super) struct WorkloadResult {
     /// Total acquires per second, across all tasks and clients.
     pub(super) per_s: f64,
     /// Latency at that rate.
@@ -52,7 +52,7 @@ pub(super) struct Measured {
 }
 
 impl Workload {
-    pub(super) async fn measure(self, options: &Bench, clients: &[LockClient]) -> Result<Measured, Failure> {
+    pub(super) async fn measure(self, options: &Bench, clients: &[LockClient]) -> Result<WorkloadResult, Failure> {
         // Unlike the libraries, a plain `LockClient` would keep every new lock cached.
         let clients: Vec<_> = clients.iter().map(|client| client.with_cache_mode(CacheMode::Hot)).collect();
         let run = Run { workload: self, names: Names::new(options, &clients), clients: &clients };
@@ -60,7 +60,7 @@ impl Workload {
         // Warm up, so that the clients learn which locks are worth caching.
         run.under_load(options.tasks, options.duration / 2)?;
         let (per_s, under_load_us) = run.under_load(options.tasks, options.duration)?;
-        Ok(Measured { per_s, under_load_us, alone_us: run.one_at_a_time(options.duration).await? })
+        Ok(WorkloadResult { per_s, under_load_us, alone_us: run.one_at_a_time(options.duration).await? })
     }
 }
 
@@ -87,7 +87,7 @@ impl Run<'_> {
         let of_clients = on_threads(self.clients, async |client| {
             let latencies = RefCell::new(Latencies::new()?);
             let task = async || loop {
-                let taken = self.use_once(client).await?;
+                let taken = self.acquire_and_release(client).await?;
                 latencies.borrow_mut().record(taken);
                 if begun.elapsed() >= duration {
                     return Ok::<_, Failure>(());
@@ -105,7 +105,7 @@ impl Run<'_> {
         let mut latencies = Latencies::new()?;
         let begun = Instant::now();
         for client in self.clients.iter().cycle() {
-            latencies.record(self.use_once(client).await?);
+            latencies.record(self.acquire_and_release(client).await?);
             if begun.elapsed() >= duration {
                 break;
             }
@@ -114,7 +114,7 @@ impl Run<'_> {
     }
 
     /// Acquires and releases once. Returns the time taken.
-    async fn use_once(&self, client: &LockClient) -> Result<Duration, Failure> {
+    async fn acquire_and_release(&self, client: &LockClient) -> Result<Duration, Failure> {
         let stem = &self.names.stem;
         let name = match self.workload {
             Workload::Permits => {
@@ -124,10 +124,10 @@ impl Run<'_> {
                 return Ok(asked.elapsed());
             }
             Workload::EachNameOnce => self.names.new_name(),
-            Workload::NamesStay if rand::random_bool(OWN_SHARE) => {
-                format!("{stem}/of-{}/{}", client.session(), rand::random_range(0..OWN_NAMES))
+            Workload::NamesStay if rand::random_bool(PRIVATE_FRACTION) => {
+                format!("{stem}/of-{}/{}", client.session(), rand::random_range(0..PRIVATE_NAMES))
             }
-            Workload::NamesMove | Workload::NamesStay => format!("{stem}/all/{}", rand::random_range(0..MOVING_NAMES)),
+            Workload::NamesMove | Workload::NamesStay => format!("{stem}/all/{}", rand::random_range(0..SHARED_NAMES)),
         };
         let asked = Instant::now();
         drop(client.acquire(name, Mode::Exclusive).await?);

@@ -70,15 +70,15 @@ struct BlockerJson<'a> {
 impl<'a> Chain<'a> {
     pub(super) fn new(graph: &'a WaitGraph, name: &'a LockName) -> Self {
         let resources = [Resource::Lock(name.clone()), Resource::Semaphore(name.clone())];
-        Chain::of_steps(graph, name, resources.iter().flat_map(|resource| graph.chain(resource)).collect())
+        Chain::from_steps(graph, name, resources.iter().flat_map(|resource| graph.chain(resource)).collect())
     }
 
     /// The chain from whatever these sessions and their inner runs are waiting for.
-    pub(super) fn of_sessions(graph: &'a WaitGraph, name: &'a LockName, sessions: Vec<SessionId>) -> Self {
-        Chain::of_steps(graph, name, graph.chain_from(sessions))
+    pub(super) fn from_sessions(graph: &'a WaitGraph, name: &'a LockName, sessions: Vec<SessionId>) -> Self {
+        Chain::from_steps(graph, name, graph.chain_from(sessions))
     }
 
-    fn of_steps(graph: &'a WaitGraph, name: &'a LockName, steps: Vec<ChainStep<'a>>) -> Self {
+    fn from_steps(graph: &'a WaitGraph, name: &'a LockName, steps: Vec<ChainStep<'a>>) -> Self {
         let mut blockers = Vec::new();
         for step in &steps {
             let is_end = |holder: &&Party| graph.waits_of(holder.session).next().is_none();
@@ -186,9 +186,13 @@ impl<'a> Chain<'a> {
         let queue = step.queue;
         let head = match step.waiter {
             Some(waiter) if step.is_repeated => {
-                return layout.wrap(&format!("{}{}, see above", wait(waiter, &queue.resource), self.inside(waiter)));
+                return layout.wrap(&format!(
+                    "{}{}, see above",
+                    wait(waiter, &queue.resource),
+                    self.enclosing_runs_text(waiter)
+                ));
             }
-            Some(waiter) => layout.wrap(&(wait(waiter, &queue.resource) + &self.inside(waiter))),
+            Some(waiter) => layout.wrap(&(wait(waiter, &queue.resource) + &self.enclosing_runs_text(waiter))),
             None => {
                 let title =
                     format!("{} has {}", resource(&queue.resource), count(queue.waiters.len() as u64, "waiter"));
@@ -203,7 +207,8 @@ impl<'a> Chain<'a> {
     }
 
     fn waiter_line(&self, waiter: &Party) -> String {
-        format!("waits {:>7}  {}, {}", age(waiter.since_ms), who(waiter), share(waiter)) + &self.inside(waiter)
+        format!("waits {:>7}  {}, {}", age(waiter.since_ms), who(waiter), share(waiter))
+            + &self.enclosing_runs_text(waiter)
     }
 
     fn holder_line(&self, held: &Resource, holder: &Party) -> String {
@@ -224,7 +229,7 @@ impl<'a> Chain<'a> {
     }
 
     /// " (started by 'lockctl run', session 3)" for each run that encloses the waiter.
-    fn inside(&self, waiter: &Party) -> String {
+    fn enclosing_runs_text(&self, waiter: &Party) -> String {
         let outer = self.graph.outer_sessions(waiter.session);
         outer.map(|outer| format!(" (started by 'lockctl run', session {outer})")).collect()
     }

@@ -11,7 +11,7 @@ use lock_client::{LockName, Operator, QueryError, SessionEntry, SessionId, WaitG
 
 use crate::cluster::listings::lock_with_values;
 use crate::cluster::session::ask;
-use crate::commands::locks::Named;
+use crate::commands::locks::NameDetails;
 use crate::commands::why::chain::Chain;
 use crate::commands::why::waiters::Waiters;
 use crate::options::arguments::{Common, Why};
@@ -57,13 +57,13 @@ async fn explain(client: &Operator, name: &LockName, prefix: &str, is_json: bool
     let mut runs = Vec::new();
     // A job can be stuck even though it holds its own lock.
     if chain.is_empty() && !graph.queues().is_empty() {
-        chain = Chain::of_sessions(&graph, name, holders?);
+        chain = Chain::from_sessions(&graph, name, holders?);
         title = format!("the holder of {} is itself waiting:", quoted(name.as_str()));
     }
     if chain.is_empty() {
         runs = outer_runs(client, &graph).await?;
         let named = runs.iter().filter(|run| run.client == name.as_str() || run.pid.to_string() == name.as_str());
-        chain = Chain::of_sessions(&graph, name, named.map(|run| run.session).collect());
+        chain = Chain::from_sessions(&graph, name, named.map(|run| run.session).collect());
         title = format!("{} is a 'lockctl run' process whose command is waiting:", quoted(name.as_str()));
     }
     chain.read_values(client).await?;
@@ -75,7 +75,7 @@ async fn explain(client: &Operator, name: &LockName, prefix: &str, is_json: bool
         return print(&(title + &chain.text(layout)));
     }
     let mut text = layout.wrap(&format!("no clients are waiting for {}", quoted(name.as_str())));
-    let named = Named::read(name, client).await?;
+    let named = NameDetails::read(name, client).await?;
     let similar = Waiters::all(&graph).matching(name.as_str(), &graph, &runs);
     if !named.is_unused() {
         text += &named.text(layout);

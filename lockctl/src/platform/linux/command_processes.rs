@@ -15,13 +15,13 @@ use rustix::process::{Pid, WaitId, WaitIdOptions, getpid, set_child_subreaper, w
 
 use super::hidden::HAS_HIDEPID;
 use super::namespaces::may_be_in_other_pid_namespace;
-use super::process::{self, child_has_ended, session_of};
+use super::process::{self, child_has_exited, session_of};
 use crate::output::failure::Failure;
 use crate::platform::command_processes::{Adoption, CommandProcesses, GroupId, Process, RUN_ID, group_of};
 
 /// Maximum number of checks for new orphans per search. A command can create orphans faster than the search can read
 /// them.
-const ADOPTIONS_MAX: usize = 8;
+const ORPHAN_CHECKS_MAX: usize = 8;
 
 /// Fails unless `/proc` shows the processes that we can start.
 pub(crate) fn check_visible() -> Result<(), Failure> {
@@ -67,7 +67,7 @@ pub(crate) fn has_left_nothing(command: &CommandProcesses, own: &[Pid]) -> bool 
     for id in all.into_iter().filter(|id| !own.contains(id)) {
         // Any remaining process is an adopted child or a descendant of one, and that child stays listed until it is
         // reaped.
-        if child_has_ended(id).is_some() {
+        if child_has_exited(id).is_some() {
             return false;
         }
         // But an orphan in another PID namespace, as under `nsenter`, is reparented to that namespace's first process.
@@ -85,12 +85,12 @@ pub(crate) fn has_left_nothing(command: &CommandProcesses, own: &[Pid]) -> bool 
 /// Makes this process the parent of all orphaned descendants. Returns [`Adoption::inherited`].
 pub(crate) fn adopt_orphans() -> io::Result<Vec<Pid>> {
     set_child_subreaper(Some(getpid()))?;
-    if matches!(has_ended_child(), Err(Errno::CHILD)) { Ok(Vec::new()) } else { own_children() }
+    if matches!(has_exited_child(), Err(Errno::CHILD)) { Ok(Vec::new()) } else { own_children() }
 }
 
 /// Whether any child is waiting to be reaped. Fails with `ECHILD` if there are no children. This is much cheaper than
 /// [`own_children`] on a kernel that does not list them.
-fn has_ended_child() -> Result<bool, Errno> {
+fn has_exited_child() -> Result<bool, Errno> {
     Ok(waitid(WaitId::All, WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT)?.is_some())
 }
 
@@ -99,14 +99,14 @@ fn own_children() -> io::Result<Vec<Pid>> {
     if process::lists_children() {
         return Ok(process::children(getpid()));
     }
-    // `child_has_ended` only returns a value for a child.
-    Ok(process::all()?.into_iter().filter(|id| child_has_ended(*id).is_some()).collect())
+    // `child_has_exited` only returns a value for a child.
+    Ok(process::all()?.into_iter().filter(|id| child_has_exited(*id).is_some()).collect())
 }
 
 /// Reaps the orphans that this process has adopted, and returns the session of each. `own` lists the children that this
 /// process started.
 pub(crate) fn reap_orphans(own: &[Pid]) -> Vec<Option<Pid>> {
-    if has_ended_child() == Ok(false) {
+    if has_exited_child() == Ok(false) {
         return Vec::new();
     }
     let mut sessions = Vec::new();
@@ -134,7 +134,7 @@ pub(super) fn search(command: &mut CommandProcesses) -> (Vec<Process>, bool) {
         search.read_candidates(command);
         // Do this after each read, because a process can be orphaned during the search.
         if let Some(adoption) = &command.adoption
-            && round < ADOPTIONS_MAX
+            && round < ORPHAN_CHECKS_MAX
         {
             search.read_orphans(adoption, command.group);
         }
@@ -237,7 +237,7 @@ impl Search {
     /// Whether the process may still be running in the command's group or in one of its sessions. This does not need
     /// `/proc`.
     fn runs_in_group_of(&self, command: &CommandProcesses, id: Pid, session: Option<Pid>) -> bool {
-        if child_has_ended(id) == Some(true) {
+        if child_has_exited(id) == Some(true) {
             return false;
         }
         self.is_known(session) || group_of(id) == Some(command.group)
@@ -323,7 +323,7 @@ fn is_reused(group: &GroupId) -> bool {
 fn is_adopted(child: &Process, adoption: &Adoption, first: Pid) -> bool {
     let is_foreign = has_foreign_origin(child, adoption, first);
     // `lockctl` cannot kill another user's daemon, which would therefore keep the lock forever.
-    child.id != adoption.watchdog && child.takes_signals() && !is_foreign
+    child.id != adoption.watchdog && child.can_be_signalled() && !is_foreign
 }
 
 /// Whether this child of `lockctl` comes from outside the command, for example from the calling shell.
@@ -385,7 +385,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_run_id_is_found_in_the_environment_of_a_run_and_of_the_runs_inside_it() {
+    fn a_run_id_is_found_in_the_environment_of_a_run_and_of_its_nested_runs() {
         let has_id = |variables: &[u8], run_id: &str| inner_run_ids(variables, run_id).is_some();
         assert_eq!(inner_run_ids(b"LOCKCTL_RUN=7.1,8.2\0", "7.1"), Some(",8.2"));
         assert!(has_id(b"A=1\0LOCKCTL_RUN=7.1\0B=2\0", "7.1"));

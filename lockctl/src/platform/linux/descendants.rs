@@ -25,7 +25,7 @@ pub(crate) fn find(command: &mut CommandProcesses) -> Found {
     processes.extend(hidden::below(&processes, command));
     let mut descendants = running(&processes);
     // Exclude the background process of `lockctl acquire`, because it may hold its lock for another process.
-    descendants.retain(|it| !holds_for_acquire(&it.process));
+    descendants.retain(|it| !is_acquire_background_process(&it.process));
 
     let ids: HashSet<Pid> = descendants.iter().map(|it| it.process.id).collect();
     let ancestors = nearest_ancestors(&processes, &ids);
@@ -161,7 +161,7 @@ impl NestedRun {
 }
 
 /// Whether this is the background process of `lockctl acquire`, which is a session leader and has [`HOLDS_FOR`] set.
-fn holds_for_acquire(process: &Process) -> bool {
+fn is_acquire_background_process(process: &Process) -> bool {
     let is_holder = |all: Vec<u8>| all.split(|byte| *byte == 0).any(|it| it.starts_with(HOLDS_FOR.as_bytes()));
     process.session == Some(process.id) && variables(process.id).is_ok_and(is_holder)
 }

@@ -9,7 +9,7 @@ use std::sync::LazyLock;
 
 use rustix::process::{Pid, geteuid, getpid};
 
-use super::process::{self, child_has_ended, session_of};
+use super::process::{self, child_has_exited, session_of};
 use crate::platform::command_processes::{Adoption, CommandProcesses, Process, group_of};
 
 pub(super) static HAS_HIDEPID: LazyLock<bool> = LazyLock::new(|| {
@@ -60,6 +60,6 @@ fn runs_for_command(child: &Process, lockctl: Pid, adoption: &Adoption) -> bool 
     let is_foreign =
         child.id == adoption.watchdog || adoption.inherited.contains(&child.id) || child.group == group_of(lockctl);
     // `lockctl` cannot kill such a daemon, which would therefore keep the lock forever.
-    let is_daemon_of_other_user = child.session != session_of(lockctl) && !child.takes_signals();
-    !is_foreign && !is_daemon_of_other_user && child_has_ended(child.id) == Some(false)
+    let is_daemon_of_other_user = child.session != session_of(lockctl) && !child.can_be_signalled();
+    !is_foreign && !is_daemon_of_other_user && child_has_exited(child.id) == Some(false)
 }

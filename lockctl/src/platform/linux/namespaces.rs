@@ -8,13 +8,13 @@ use std::sync::LazyLock;
 use rustix::process::Pid;
 
 /// The inode number of the host's PID namespace, which the kernel defines as `PROC_PID_INIT_INO`.
-const HOST: u64 = 0xEFFF_FFFC;
+const HOST_NAMESPACE_INODE: u64 = 0xEFFF_FFFC;
 
 /// This process's PID namespace, or `None` on the host.
 pub(crate) fn pid_namespace() -> Option<u64> {
     let target = fs::read_link("/proc/self/ns/pid").ok()?;
     let inode = target.to_str()?.strip_prefix("pid:[")?.strip_suffix(']')?.parse().ok()?;
-    if inode == HOST { None } else { Some(inode) }
+    if inode == HOST_NAMESPACE_INODE { None } else { Some(inode) }
 }
 
 /// False if the process is in our PID namespace, is gone, or belongs to another user.

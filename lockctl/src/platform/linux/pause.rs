@@ -38,7 +38,7 @@ impl Signalled {
 
     /// The process groups that would be orphaned if a parent exited.
     pub(crate) fn linked_groups(&self) -> Vec<Pid> {
-        let linked = self.0.iter().filter(|process| links_its_group(process));
+        let linked = self.0.iter().filter(|process| keeps_group_from_orphaning(process));
         linked.filter_map(|process| process.group).collect::<HashSet<_>>().into_iter().collect()
     }
 
@@ -57,7 +57,7 @@ pub(crate) fn can_pause(command: &CommandProcesses) -> bool {
 }
 
 fn is_pausable(process: &Process) -> bool {
-    process.takes_signals() && !process.is_hidden()
+    process.can_be_signalled() && !process.is_hidden()
 }
 
 /// Stops the command's whole process group, and the processes outside it that `is_included` selects. After the
@@ -177,7 +177,7 @@ fn wait_until(deadline: Instant, holds: impl Fn() -> bool) {
 }
 
 /// Whether its parent keeps its group from being orphaned, and an anchor can join that group.
-fn links_its_group(process: &Process) -> bool {
+fn keeps_group_from_orphaning(process: &Process) -> bool {
     let session = session_of(getpid());
     process.session == session
         && process.parent.is_some_and(|parent| session_of(parent) == session && group_of(parent) != process.group)

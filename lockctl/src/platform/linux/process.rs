@@ -107,7 +107,7 @@ pub(super) fn children(parent: Pid) -> Vec<Pid> {
 }
 
 /// Whether a child of this process is waiting to be reaped. `None` for any other process.
-pub(super) fn child_has_ended(id: Pid) -> Option<bool> {
+pub(super) fn child_has_exited(id: Pid) -> Option<bool> {
     let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
     Some(waitid(WaitId::Pid(id), options).ok()?.is_some())
 }
@@ -119,14 +119,14 @@ pub(super) fn lists_children() -> bool {
 
 /// The pids of all processes.
 pub(super) fn all() -> io::Result<Vec<Pid>> {
-    numbers("/proc")
+    numeric_entries("/proc")
 }
 
 fn threads(process: Pid) -> impl Iterator<Item = Pid> {
-    numbers(&format!("/proc/{process}/task")).unwrap_or_default().into_iter()
+    numeric_entries(&format!("/proc/{process}/task")).unwrap_or_default().into_iter()
 }
 
-fn numbers(directory: &str) -> io::Result<Vec<Pid>> {
+fn numeric_entries(directory: &str) -> io::Result<Vec<Pid>> {
     let names = fs::read_dir(directory)?.map(|entry| Ok(entry?.file_name().to_str().and_then(pid)));
     names.filter_map(Result::transpose).collect()
 }
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_has_ended_with_its_last_thread_whatever_its_name() {
+    fn a_process_exits_with_its_last_thread_regardless_of_its_name() {
         let has_ended = |start: &str, threads| {
             let stat = format!("42 {start} 1 40 40 0 -1 0 0 0 0 0 0 0 0 0 20 0 {threads} 0 777 0");
             Process::parse(Pid::INIT, stat.as_bytes()).map(|process| process.has_ended())

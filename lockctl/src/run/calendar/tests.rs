@@ -10,7 +10,7 @@ use super::*;
 
 const DAY: i64 = 24 * 60;
 /// The start of 2026 in UTC, in seconds. The oracle counts minutes from there.
-const YEAR_S: i64 = 1_767_225_600;
+const YEAR_START_S: i64 = 1_767_225_600;
 
 /// Name, offset in January, offset in July, and the two clock changes in 2026.
 type Zone = (&'static str, i64, i64, [i64; 2]);
@@ -40,7 +40,7 @@ fn cron(zone: Zone, span: [i64; 2], step: usize, is_fixed: bool, matches: impl F
         unseen = unseen.max(Some(wall + i64::try_from(step).expect("it is small")));
         (from..=wall).step_by(step).any(|wall| matches(wall_clock(wall)))
     });
-    starts.map(|minute| YEAR_S + minute * 60).collect()
+    starts.map(|minute| YEAR_START_S + minute * 60).collect()
 }
 
 fn period_s(calendar: &Calendar, now_s: i64) -> [i64; 2] {
@@ -49,7 +49,7 @@ fn period_s(calendar: &Calendar, now_s: i64) -> [i64; 2] {
 }
 
 #[test]
-fn a_year_has_one_run_for_each_start_with_skewed_clocks_and_late_hosts() {
+fn each_start_in_a_year_gets_one_run_despite_skewed_clocks_and_late_hosts() {
     type Job = (&'static str, usize, fn([i64; 4]) -> bool);
     let jobs: [Job; 7] = [
         ("@daily", 365, |wall| matches!(wall, [0, 0, ..])),
@@ -106,7 +106,7 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
-    fn periods_around_a_change_of_the_clocks_are_those_of_cron(
+    fn periods_around_a_clock_change_match_those_of_cron(
         zone in prop::sample::select(&ZONES[..]),
         change in 0..2usize,
         minutes in any_field(59),
@@ -118,7 +118,7 @@ proptest! {
         let is_fixed = !minutes.0.starts_with('*') && !hours.0.starts_with('*');
         let matches = |wall: [i64; 4]| hours.1.contains(&wall[1]) && minutes.1.contains(&wall[0]);
         let starts = cron(zone, [change - 2 * DAY, change + 2 * DAY], 1, is_fixed, matches);
-        for now in delays.into_iter().chain([-1, 0, 1]).map(|delay| YEAR_S + change * 60 + delay) {
+        for now in delays.into_iter().chain([-1, 0, 1]).map(|delay| YEAR_START_S + change * 60 + delay) {
             let found = starts.windows(2).find(|pair| now < pair[1] - 60.min((pair[1] - pair[0]) / 2));
             prop_assert_eq!(Some(&period_s(&calendar, now)[..]), found, "at {}", now);
         }
@@ -127,7 +127,7 @@ proptest! {
     #[test]
     fn no_text_causes_a_panic(text in r"((\*|[1-7]|[1-7]/[0-9]{1,5}|[-0-9*/,?+LW#é]{1,4})[ \t]){5}|\PC*") {
         if let Ok(calendar) = Calendar::new(&text, Some("Europe/London")) {
-            for now in [Timestamp::MIN, Timestamp::UNIX_EPOCH, Timestamp::constant(YEAR_S, 1), Timestamp::MAX] {
+            for now in [Timestamp::MIN, Timestamp::UNIX_EPOCH, Timestamp::constant(YEAR_START_S, 1), Timestamp::MAX] {
                 drop(calendar.period(now));
             }
         }
@@ -141,7 +141,7 @@ fn starts(expression: &str, now: &str) -> Result<String, String> {
 }
 
 #[test]
-fn expressions_of_crontabs_and_cronjobs_keep_their_meaning() {
+fn crontab_and_cronjob_expressions_keep_their_meaning() {
     for (expressions, expected) in [
         (&["@weekly", "0 0 * * 7", "00\t00  * * Sun\r\n", "0 0 ? ? 0"][..], "2026-05-31T00:00 2026-06-07T00:00"),
         (&["CRON_TZ=UTC @daily", "TZ=utc 0 0 * * *", "0 0 1-31 * 1"], "2026-06-06T00:00 2026-06-07T00:00"),
@@ -172,7 +172,7 @@ fn a_call_may_be_a_minute_early_and_at_most_half_the_interval() {
 }
 
 #[test]
-fn a_schedule_without_one_meaning_is_refused_with_its_cause() {
+fn an_invalid_or_ambiguous_schedule_is_rejected_with_the_cause() {
     for (expression, cause) in [
         ("0 0 */2 * 1", "use '*/2' and '+1' for cron, or '1-31/2' and '1' for Kubernetes"),
         ("0 0 1-7 * */7", "use '1-7' and '+*/7' for cron, or '1-7' and '0-6/7' for Kubernetes"),
@@ -202,7 +202,7 @@ fn a_schedule_without_one_meaning_is_refused_with_its_cause() {
 /// The invocation times come from systemd 252, and from robfig/cron 3.0.1, the library that Kubernetes uses. Times are
 /// in UTC.
 #[test]
-fn systemd_and_kubernetes_can_miss_a_start_at_a_change_of_the_clocks_but_run_none_twice() {
+fn systemd_and_kubernetes_can_miss_a_start_at_a_clock_change_but_never_run_one_twice() {
     use std::cmp::Ordering::{Equal, Greater, Less};
     let is_skipped = Less;
     let runs = Equal;
@@ -222,7 +222,7 @@ fn systemd_and_kubernetes_can_miss_a_start_at_a_change_of_the_clocks_but_run_non
 }
 
 #[test]
-fn the_weekly_timer_of_systemd_is_a_day_late_for_the_weekly_of_cron() {
+fn systemds_weekly_timer_fires_a_day_later_than_crons_weekly_schedule() {
     for (expression, start) in [("@weekly", "2026-05-31"), ("0 0 * * mon", "2026-06-01")] {
         assert!(starts(expression, "2026-06-01T00:00:00Z").expect("a period").starts_with(start), "{expression}");
     }

@@ -20,7 +20,7 @@ use super::schedule::{KILL_MARGIN, RENEWALS_PER_LEASE, Schedule};
 /// Maximum length of a pause after `lockctl` has received SIGTERM. It is long enough for a failover.
 const PAUSE_AFTER_SIGTERM: Duration = Duration::from_secs(5);
 /// Time within which a process should exit after SIGKILL, however much memory it used.
-const DYING_MAX: Duration = Duration::from_secs(5);
+const EXIT_AFTER_SIGKILL_MAX: Duration = Duration::from_secs(5);
 /// Maximum interval between deadline checks, so that `lockctl` quickly notices if the machine was suspended.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// Minimum interval between deadline checks.
@@ -203,7 +203,7 @@ impl Countdown {
 
     /// Returns the step for processes that have survived SIGKILL, unless it would repeat the previous one.
     fn after_sigkill(&mut self, killed_at: Duration, now: Duration, valid_for: Duration) -> Option<Step> {
-        if now < killed_at + DYING_MAX {
+        if now < killed_at + EXIT_AFTER_SIGKILL_MAX {
             return None;
         }
         let step = if valid_for.is_zero() { Step::GiveUp } else { Step::ReportSurvivors };
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn l22_term_comes_a_grace_before_the_kill_and_the_kill_before_the_deadline() {
+    fn l22_sigterm_comes_a_grace_period_before_sigkill_and_sigkill_before_the_deadline() {
         let mut countdown = countdown(ms(15_000));
         let now = ms(7);
         assert_eq!(countdown.on_time(now, ms(13_500), || true), None);
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn the_maximum_hold_ends_a_command_whose_lease_is_renewed() {
+    fn the_maximum_hold_time_terminates_a_command_whose_lease_is_renewed() {
         let schedule = Schedule::new(ms(15_000), None).expect("long enough");
         let mut countdown = Countdown::new(schedule.with_max_hold(Some(ms(500))));
         let valid_for = ms(13_000);
@@ -433,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_that_passed_unnoticed_kills_without_a_grace() {
+    fn a_missed_deadline_kills_without_a_grace_period() {
         let mut countdown = countdown(ms(15_000));
         let now = ms(7);
         assert_eq!(countdown.on_time(now, Duration::ZERO, || true), Some(Step::Kill(Cause::Lease)));
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_after_the_term_does_not_take_it_back() {
+    fn a_renewal_after_sigterm_does_not_cancel_the_termination() {
         let mut countdown = countdown(ms(15_000));
         let now = ms(7);
         assert_eq!(countdown.on_time(now, ms(3000), || true), Some(Step::Terminate(Cause::Lease)));
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_after_the_term_does_not_extend_the_grace() {
+    fn a_renewal_after_sigterm_does_not_extend_the_grace_period() {
         let mut countdown = countdown(ms(15_000));
         let now = ms(7);
         assert_eq!(countdown.on_time(now, ms(3250), || true), Some(Step::Terminate(Cause::Lease)));
@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_cannot_be_paused_ends_as_without_an_outage_grace() {
+    fn a_command_that_cannot_be_paused_is_terminated_as_if_it_had_no_outage_grace_period() {
         let mut countdown = pausing(None);
         let steps = [3251, 3250, 250].map(|left| countdown.on_time(ms(7), ms(left), || false));
         assert_eq!(steps, [None, Some(Step::Terminate(Cause::NoPause)), Some(Step::Kill(Cause::NoPause))]);
@@ -545,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn p2_leftovers_end_after_the_linger_time_in_which_a_pause_does_not_count() {
+    fn p2_lingering_processes_are_terminated_after_the_linger_time_excluding_pauses() {
         let mut countdown = pausing(None);
         countdown.on_exit(ms(0), Verdict::Success);
         assert_eq!(countdown.on_time(ms(1000), ms(1250), || true), Some(Step::Pause));

@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn p3_only_a_session_that_has_its_parent_at_a_signal_stays_a_worker() {
+    fn p3_only_a_session_that_still_has_its_parent_when_signalled_stays_a_worker() {
         let mut daemons = Daemons::default();
         daemons.before_signal(&[session(2, true), session(3, false)]);
         daemons.before_signal(&[session(2, true), session(3, true)]);
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn p3_a_worker_that_the_search_at_a_signal_misses_stays_a_worker() {
+    fn p3_a_worker_missed_by_the_search_at_signal_time_stays_a_worker() {
         let mut daemons = Daemons::default();
         daemons.on_search(Duration::ZERO, &[session(2, false)]);
         daemons.after_signal(SIGNAL_LATENCY, None, &[]);

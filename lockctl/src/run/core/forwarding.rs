@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p5_only_the_signals_of_a_terminal_reach_the_group_unless_a_flag_says_otherwise() {
+    fn p5_only_terminal_signals_reach_the_group_unless_a_flag_says_otherwise() {
         let signals = [Signal::INT, Signal::QUIT, Signal::HUP, Signal::TERM, Signal::USR1];
         let reached = |how: Forwarding, has_lost_terminal| signals.map(|it| how.reaches_group(it, has_lost_terminal));
         assert_eq!(reached(Forwarding::Default, false), [true, true, false, false, false]);

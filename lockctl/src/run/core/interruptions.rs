@@ -51,12 +51,12 @@ impl Interruptions {
         self.seen.push((signal, origin));
         // The signal cuts off the lingering processes, so the command as a whole counts as terminated by it.
         if let Some(exit) = &mut self.exit {
-            let spoils_success = exit.status == exit::OK && asks_to_end(signal);
+            let spoils_success = exit.status == exit::OK && always_requests_exit(signal);
             if is_ctrl_c(signal, origin) || spoils_success {
                 *exit = Exit::by_signal(signal.as_raw());
             }
             debug_assert!(
-                !is_ctrl_c(signal, origin) || self.has_died_by_ctrl_c(),
+                !is_ctrl_c(signal, origin) || self.was_killed_by_ctrl_c(),
                 "P6: Ctrl-C for lingering processes ends lockctl, too"
             );
         }
@@ -103,7 +103,7 @@ impl Interruptions {
     }
 
     /// Whether the command was killed by Ctrl-C (P6).
-    pub(crate) fn has_died_by_ctrl_c(&self) -> bool {
+    pub(crate) fn was_killed_by_ctrl_c(&self) -> bool {
         self.exit == Some(Exit::by_signal(Signal::INT.as_raw())) && self.seen.iter().any(|it| is_ctrl_c(it.0, it.1))
     }
 }
@@ -119,11 +119,11 @@ fn explains(signal: Signal, status: u8) -> bool {
     }
     // A script often has a single trap for all termination signals, and so reports a different one than it received.
     let reported = Signal::from_named_raw(i32::from(status) - i32::from(exit::SIGNAL));
-    asks_to_end(signal) && reported.is_some_and(asks_to_end)
+    always_requests_exit(signal) && reported.is_some_and(always_requests_exit)
 }
 
 /// Whether the signal always asks a process to exit. Other signals can also ask for a reload or a report.
-pub(crate) fn asks_to_end(signal: Signal) -> bool {
+pub(crate) fn always_requests_exit(signal: Signal) -> bool {
     matches!(signal, Signal::TERM | Signal::INT | Signal::QUIT)
 }
 
@@ -137,14 +137,15 @@ mod tests {
         it
     }
 
-    fn with(status: u8) -> Exit {
+    fn exit_with(status: u8) -> Exit {
         Exit { status, is_by_signal: false }
     }
 
     #[test]
-    fn p4_only_the_status_of_a_signal_that_lockctl_has_not_seen_is_an_abort() {
-        let aborts =
-            |signal| (0..=255).filter(move |it| after(signal, Origin::Process).on_exit(with(*it)) == Verdict::Abort);
+    fn p4_an_exit_status_means_an_abort_only_for_a_signal_that_lockctl_has_not_seen() {
+        let aborts = |signal| {
+            (0..=255).filter(move |it| after(signal, Origin::Process).on_exit(exit_with(*it)) == Verdict::Abort)
+        };
         assert!(aborts(Signal::HUP).eq([124].into_iter().chain(130..=192)));
         assert!(aborts(Signal::TERM).eq([124, 129].into_iter().chain(132..=142).chain(144..=192)));
         assert_eq!(Interruptions::default().on_exit(Exit::by_signal(1)), Verdict::Abort);
@@ -154,22 +155,22 @@ mod tests {
     fn p6_the_caller_gets_a_terminal_signal_that_it_has_missed_unless_the_command_succeeds() {
         for (origin, exit, expected) in [
             (Origin::LentTerminal, Exit::by_signal(2), (Some(Signal::INT), true)),
-            (Origin::LentTerminal, with(130), (Some(Signal::INT), false)),
-            (Origin::LentTerminal, with(0), (None, false)),
+            (Origin::LentTerminal, exit_with(130), (Some(Signal::INT), false)),
+            (Origin::LentTerminal, exit_with(0), (None, false)),
             (Origin::Terminal, Exit::by_signal(2), (None, true)),
             (Origin::Process, Exit::by_signal(2), (None, false)),
         ] {
             let mut it = after(Signal::INT, origin);
             it.on_exit(exit);
-            assert_eq!((it.signal_for_caller(), it.has_died_by_ctrl_c()), expected, "{origin:?} {exit:?}");
+            assert_eq!((it.signal_for_caller(), it.was_killed_by_ctrl_c()), expected, "{origin:?} {exit:?}");
         }
     }
 
     #[test]
-    fn a_signal_that_ends_lingering_processes_leaves_no_success() {
+    fn a_signal_that_terminates_lingering_processes_fails_the_run() {
         for (first, signal, status) in [(0, Signal::TERM, 143), (3, Signal::TERM, 3), (0, Signal::USR1, 0)] {
             let mut it = Interruptions::default();
-            it.on_exit(with(first));
+            it.on_exit(exit_with(first));
             it.on_signal(signal, Origin::Process);
             assert_eq!(it.status(), Some(status));
         }

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 /// Default time to wait for processes that are finishing a successful command's work, such as a compressor behind
 /// `tee`. It is limited because a forgotten server would keep the lock forever.
-const FOR_WORK: Duration = Duration::from_secs(3600);
+const LINGER_AFTER_SUCCESS: Duration = Duration::from_secs(3600);
 /// Default time to wait after a failure or a stop signal. With the default grace period, it fits into the 10 s that
 /// containers get to stop. It is also the delay before a wait for work is reported.
-const SHORT: Duration = Duration::from_secs(5);
+const LINGER_AFTER_FAILURE: Duration = Duration::from_secs(5);
 
 /// The wait for the processes that outlive the first one.
 #[derive(Debug)]
@@ -46,7 +46,8 @@ impl Linger {
     }
 
     fn length(&self) -> Duration {
-        let default = if self.has_succeeded && !self.has_stop_signal { FOR_WORK } else { SHORT };
+        let default =
+            if self.has_succeeded && !self.has_stop_signal { LINGER_AFTER_SUCCESS } else { LINGER_AFTER_FAILURE };
         self.explicit.unwrap_or(default)
     }
 
@@ -55,7 +56,7 @@ impl Linger {
         self.has_succeeded = has_succeeded;
         self.end = Some(now + self.length());
         if self.awaits_work() && !self.has_stop_signal {
-            self.report_at = Some(now + SHORT);
+            self.report_at = Some(now + LINGER_AFTER_FAILURE);
         }
     }
 

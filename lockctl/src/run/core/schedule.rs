@@ -22,9 +22,9 @@ const PAUSING_MAX: Duration = Duration::from_secs(1);
 /// Number of renewals that the client sends per lease.
 pub(super) const RENEWALS_PER_LEASE: u32 = 5;
 /// Number of renewals that must fit in before SIGTERM. With only one, a lost packet would terminate the command.
-const RENEWALS_BEFORE_END: u32 = 2;
+const RENEWALS_BEFORE_SIGTERM: u32 = 2;
 /// With less spare time than this, a failover can terminate the command.
-const FAIL_OVER: Duration = Duration::from_secs(2);
+const FAILOVER_MARGIN: Duration = Duration::from_secs(2);
 
 /// The timing of one run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,22 +44,22 @@ pub(crate) struct Schedule {
     "a lease of {} is too short to give the command {} to exit after SIGTERM, because lockctl needs {} of it for \
      renewals and safety margins; use a longer --lease{}",
     readable(*lease), readable(*grace),
-    readable(lease_margin(*lease) + KILL_MARGIN + *lease / RENEWALS_PER_LEASE * RENEWALS_BEFORE_END),
+    readable(lease_margin(*lease) + KILL_MARGIN + *lease / RENEWALS_PER_LEASE * RENEWALS_BEFORE_SIGTERM),
     if *grace > *lease / 5 { " or a shorter --grace (to survive an outage, use --outage-grace instead)" } else { "" }
 )]
-pub(crate) struct TooShort {
+pub(crate) struct LeaseTooShort {
     lease: Duration,
     grace: Duration,
 }
 
 impl Schedule {
     /// The default `grace` is a fifth of the lease.
-    pub(crate) fn new(lease: Duration, grace: Option<Duration>) -> Result<Self, TooShort> {
+    pub(crate) fn new(lease: Duration, grace: Option<Duration>) -> Result<Self, LeaseTooShort> {
         let grace = grace.unwrap_or(lease / 5);
         let schedule = Schedule { lease, grace, linger: None, max_hold: Duration::MAX, pauses: false };
-        match schedule.spare() {
+        match schedule.spare_time() {
             Some(_) => Ok(schedule),
-            None => Err(TooShort { lease, grace }),
+            None => Err(LeaseTooShort { lease, grace }),
         }
     }
 
@@ -89,16 +89,16 @@ impl Schedule {
 
     /// What remains of the lease after the safety margins, the grace period and two renewals, or `None` if the lease is
     /// too short for them.
-    fn spare(&self) -> Option<Duration> {
+    fn spare_time(&self) -> Option<Duration> {
         let before_end =
             self.lease.checked_sub(lease_margin(self.lease))?.checked_sub(self.grace)?.checked_sub(KILL_MARGIN)?;
-        before_end.checked_sub(self.lease / RENEWALS_PER_LEASE * RENEWALS_BEFORE_END)
+        before_end.checked_sub(self.lease / RENEWALS_PER_LEASE * RENEWALS_BEFORE_SIGTERM)
     }
 
     /// Returns a one-line warning if a failover can take longer than the lease allows.
     pub(crate) fn warning(&self) -> Option<String> {
-        let spare = self.spare().unwrap_or_default();
-        (spare < FAIL_OVER && !self.pauses).then(|| {
+        let spare = self.spare_time().unwrap_or_default();
+        (spare < FAILOVER_MARGIN && !self.pauses).then(|| {
             let remedy = if self.grace > self.lease / 5 {
                 "a longer --lease or a shorter --grace"
             } else {
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_without_time_for_two_renewals_is_refused_with_its_parts() {
+    fn a_lease_too_short_for_two_renewals_is_rejected_with_a_breakdown() {
         assert!(Schedule::new(ms(834), None).is_ok());
         let error = Schedule::new(ms(832), None).expect_err("too short").to_string();
         assert!(error.contains("832 ms is too short") && error.contains("longer --lease"), "{error}");
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_shorter_than_a_fail_over_causes_a_warning() {
+    fn a_lease_shorter_than_a_failover_causes_a_warning() {
         assert!(Schedule::new(ms(7_400), None).expect("long enough").warning().is_some());
         assert_eq!(Schedule::new(ms(8_000), None).expect("long enough").warning(), None);
         assert_eq!(Schedule::new(ms(15_000), None).expect("long enough").warning(), None);

@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn p5_a_worker_in_another_group_gets_sigterm_once_when_its_wrapper_has_ended() {
+    fn p5_a_worker_in_another_group_gets_sigterm_once_after_its_wrapper_exits() {
         let all = [Descendant::example(2, 1, 2), Descendant::example(3, 2, 3), Descendant::example(4, 3, 3)];
         let mut sigterms = Sigterms::default();
         sigterms.on_forwarded(&all[..2], Recipients::Group(all[0].process.id));
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn p5_sigterm_goes_only_to_processes_that_get_no_other() {
+    fn p5_sigterm_goes_only_to_processes_that_would_not_otherwise_get_it() {
         let [script, cleanup, other_group, orphan, nested] = [(2, 1, 2), (3, 2, 2), (4, 2, 4), (5, 1, 2), (6, 5, 6)]
             .map(|(id, parent, group)| Descendant::example(id, parent, group));
         let mut sigterms = Sigterms::default();

@@ -45,7 +45,7 @@ fn a_local_caller_without_the_token_cannot_end_a_freeze() {
 }
 
 #[test]
-fn a_service_with_a_certificate_starts_only_with_a_token_or_with_trust_in_local_processes() {
+fn a_service_with_a_certificate_starts_only_with_a_token_or_if_it_trusts_local_processes() {
     let site = Site::start(None);
     for (value, expected) in [("", "--token-file"), ("false", "--trust-local"), ("maybe", "LOCK_TRUST_LOCAL")] {
         let log = fs::File::create(site.path("log")).expect("created");
@@ -94,7 +94,7 @@ fn the_token_gives_no_permission_that_the_certificate_lacks() {
 }
 
 #[test]
-fn the_commands_of_the_manual_start_the_service_and_send_its_token() {
+fn the_manuals_commands_start_the_service_and_send_its_token() {
     if !has("curl") {
         return;
     }
@@ -141,7 +141,7 @@ fn the_systemd_unit_requires_a_token_that_its_group_can_read() {
 }
 
 #[test]
-fn the_page_asks_for_the_token_and_says_why_it_cannot_take_a_lock_away() {
+fn the_page_asks_for_the_token_and_explains_why_it_cannot_force_a_release() {
     let site = Site::start(None);
     site.expect("shop", "reserve deploy --as freeze --forever", 0, "");
     let service = Service::spawn(site.command("nightly", &format!("{SERVE} --token-file token")));

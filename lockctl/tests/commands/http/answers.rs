@@ -27,7 +27,7 @@ fn a_dead_caller_loses_its_lock_and_the_next_one_has_a_greater_token() {
 }
 
 #[test]
-fn a_lock_that_another_program_only_has_cached_is_free() {
+fn a_lock_that_another_application_has_only_cached_is_free() {
     let server = Server::start();
     let client = server.connect();
     drop(block_on(client.acquire("a", lock_client::Mode::Exclusive)).expect("it is free"));
@@ -58,7 +58,7 @@ fn a_request_that_waits_gets_the_lock_when_it_is_released() {
 }
 
 #[test]
-fn events_tell_the_state_and_then_each_change() {
+fn events_report_the_state_and_then_each_change() {
     let server = Server::start();
     let service = Service::start(&server.endpoint);
     let session = service.open("web-1", 10_000);
@@ -96,7 +96,7 @@ fn events_without_waiters_are_sent_only_when_the_holders_change() {
 }
 
 #[test]
-fn events_report_that_the_cluster_is_silent_and_that_it_answers_again() {
+fn events_report_when_the_cluster_stops_responding_and_when_it_is_back() {
     let server = Server::start();
     let service = Service::start_with(&server.endpoint, "127.0.0.1:0", &["--lease", "4s"]);
     until("the service is connected", || service.ask("GET", "/v1/locks", &[], "").0 == 200);
@@ -131,7 +131,7 @@ fn events_name_the_callers_that_hold_a_lock() {
 }
 
 #[test]
-fn a_request_whose_body_does_not_arrive_ends() {
+fn a_request_whose_body_never_arrives_times_out() {
     let service = Service::start(NO_SERVER);
     let address = service.url.strip_prefix("http://").expect("an address");
     let mut connection = TcpStream::connect(address).expect("it listens");

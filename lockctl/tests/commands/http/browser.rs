@@ -66,12 +66,12 @@ impl Browser {
         let session = format!("{sessions}/{}", opened["sessionId"].as_str().expect("a session"));
         let browser = Browser { session, _driver: driver };
         browser.emulate(width, scheme);
-        browser.go(url);
+        browser.navigate(url);
         Some(browser)
     }
 
     /// Loads another page.
-    pub(crate) fn go(&self, url: &str) {
+    pub(crate) fn navigate(&self, url: &str) {
         send(&format!("{}/url", self.session), &json!({ "url": url }));
     }
 

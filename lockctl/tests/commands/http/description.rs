@@ -12,23 +12,23 @@ use crate::program::{NO_SERVER, signal, until};
 use crate::server::Server;
 
 /// Responses that have the same body and meaning on every route. Other tests trigger them.
-const COMMON: [&str; 5] = ["401", "403", "408", "413", "429"];
+const COMMON_STATUSES: [&str; 5] = ["401", "403", "408", "413", "429"];
 
 const LOCK: &str = "/v1/locks?name=a";
 const PERMIT: &str = "/v1/semaphores?name=a&limit=1";
 const RUN: &str = "/v1/once?name=job&period=366d";
 
 /// The description, and the responses that have been checked against it.
-struct Description {
+struct ApiSpec {
     api: Value,
     seen: BTreeSet<(String, String, String)>,
 }
 
-impl Description {
+impl ApiSpec {
     fn of(service: &Service) -> Self {
         let (status, api) = service.ask("GET", "/openapi.json", &[], "");
         assert_eq!(status, 200);
-        Description { api, seen: BTreeSet::new() }
+        ApiSpec { api, seen: BTreeSet::new() }
     }
 
     fn schema(&self, schema: &Value) -> Validator {
@@ -65,7 +65,7 @@ impl Description {
                 for (status, response) in operation["responses"].as_object().expect("responses") {
                     let answer = (method.clone(), path.clone(), status.clone());
                     // These need a cluster that fails while a session holds a lock.
-                    let is_tested = !COMMON.contains(&status.as_str())
+                    let is_tested = !COMMON_STATUSES.contains(&status.as_str())
                         && (method.as_str(), status.as_str()) != ("put", "503")
                         && (path.as_str(), status.as_str()) != ("/v1/transfer", "503");
                     // This one needs a race between two requests from the same holder.
@@ -85,10 +85,10 @@ impl Description {
 }
 
 #[test]
-fn every_answer_is_as_its_description_says() {
+fn every_response_matches_the_openapi_spec() {
     let server = Server::start();
     let service = Service::start(&server.endpoint);
-    let mut api = Description::of(&service);
+    let mut api = ApiSpec::of(&service);
     let one = service.open("job-1", 600_000);
     let other = service.open("job-2", 600_000);
     let one = [("Lock-Session", one.as_str())];
@@ -186,7 +186,7 @@ fn every_answer_is_as_its_description_says() {
     assert_eq!(api.missing(), []);
 }
 
-fn check_semaphores_and_runs(api: &mut Description, service: &Service, [one, other, operator]: [&[(&str, &str)]; 3]) {
+fn check_semaphores_and_runs(api: &mut ApiSpec, service: &Service, [one, other, operator]: [&[(&str, &str)]; 3]) {
     let mut check = |method, path: &str, status, headers| api.check(service, (method, path, status), headers, "");
     check("post", PERMIT, 200, one);
     check("post", PERMIT, 409, other);
@@ -229,19 +229,20 @@ fn check_semaphores_and_runs(api: &mut Description, service: &Service, [one, oth
     }
 }
 
-fn check_reservations(api: &mut Description, server: &Server, service: &Service, alone: &Service) {
-    const TAKE: &str = "name=staging&holder=alice&for=1h";
+fn check_reservations(api: &mut ApiSpec, server: &Server, service: &Service, alone: &Service) {
+    const RESERVE_QUERY: &str = "name=staging&holder=alice&for=1h";
     let mut check = |service, method, query: &str, status| {
         api.check(service, (method, &format!("/v1/reservations?{query}"), status), &[], "")
     };
-    let id = format!("id={}", check(service, "post", TAKE, 200)["id"]);
+    let id = format!("id={}", check(service, "post", RESERVE_QUERY, 200)["id"]);
     let extend = format!("{id}&for=1h");
-    check(service, "post", &format!("{TAKE}&limit=1"), 200);
+    check(service, "post", &format!("{RESERVE_QUERY}&limit=1"), 200);
     check(service, "post", "name=staging&holder=bob&for=1h", 409);
     check(service, "post", "name=staging&holder=bob&for=1h&limit=1", 409);
     check(service, "put", &extend, 200);
     let _borrowed = borrow(server, "staging", "alice");
-    for (method, query, status) in [("post", TAKE, 423), ("put", &extend, 423), ("get", "", 200), ("delete", &id, 200)]
+    for (method, query, status) in
+        [("post", RESERVE_QUERY, 423), ("put", &extend, 423), ("get", "", 200), ("delete", &id, 200)]
     {
         let answer = check(service, method, query, status);
         assert_eq!((answer.get("token"), answer.get("valid_ms")), (None, None));
@@ -253,7 +254,7 @@ fn check_reservations(api: &mut Description, server: &Server, service: &Service,
 }
 
 /// The `alone` service has no cluster.
-fn check_tickets(api: &mut Description, service: &Service, alone: &Service) {
+fn check_tickets(api: &mut ApiSpec, service: &Service, alone: &Service) {
     const TRANSFER: &str = "/v1/transfer?name=passed&within=1h";
     let session = service.open("web", 600_000);
     let cut_off = alone.open("web", 600_000);

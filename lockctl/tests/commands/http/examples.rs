@@ -78,7 +78,7 @@ impl Example {
     }
 
     /// Waits for the example to exit. Its stderr must contain `reason`, or be empty on success.
-    fn ends(&self, mut process: Process, reason: Option<&str>) {
+    fn assert_exits(&self, mut process: Process, reason: Option<&str>) {
         let exit = exit_of(&mut process.0).expect("it ends by itself");
         let stderr = fs::read_to_string(self.dir.path().join("stderr")).expect("text");
         assert_eq!(exit == 0, reason.is_none(), "{stderr}");
@@ -86,30 +86,30 @@ impl Example {
     }
 
     /// The metrics line that counts expired sessions.
-    fn expired(&self) -> String {
+    fn expired_sessions_metric(&self) -> String {
         let mut answer = agent().get(format!("{}/metrics", self.service.url)).call().expect("an answer");
         let page = answer.body_mut().read_to_string().expect("text");
         page.lines().find(|line| line.starts_with("plumeria_http_sessions_expired_total")).expect("a sample").into()
     }
 
     /// The lock must become free, and not because a lease expired.
-    fn has_released(&self, expired_before: &str) {
+    fn assert_released(&self, expired_before: &str) {
         let session = self.service.open("next", 60_000);
         assert_eq!(self.service.of(&session, "POST", "/v1/locks?name=backup&wait=50s").0, 200);
-        assert_eq!(self.expired(), expired_before);
+        assert_eq!(self.expired_sessions_metric(), expired_before);
         self.service.of(&session, "DELETE", "/v1/session");
     }
 
     fn works_with_rising_tokens_and_bypasses_the_proxy(&self) {
-        let expired = self.expired();
+        let expired = self.expired_sessions_metric();
         let tokens = [(); 2].map(|()| {
             let (process, token) = self.start("2");
-            self.ends(process, None);
+            self.assert_exits(process, None);
             token
         });
         assert!(tokens[0] < tokens[1] && self.steps_done() == 4, "{tokens:?}");
         assert_eq!(self.proxy.accept().map(drop).map_err(|error| error.kind()), Err(ErrorKind::WouldBlock));
-        self.has_released(&expired);
+        self.assert_released(&expired);
     }
 
     fn does_no_work_while_the_lock_is_in_use(&self) {
@@ -117,7 +117,7 @@ impl Example {
         let before = self.steps_done();
         self.service.acquire(&session, "backup");
         let (process, token) = self.start("2");
-        self.ends(process, Some("409"));
+        self.assert_exits(process, Some("409"));
         assert_eq!((token, self.steps_done()), (None, before));
         assert_eq!(self.service.of(&session, "DELETE", "/v1/session").1, json!({ "lost": [] }));
     }
@@ -129,22 +129,22 @@ impl Example {
         until("it works", || self.steps_done() > before);
         lose(token.expect("it holds the lock"));
         let done = self.steps_done();
-        self.ends(process, Some("the lock is lost"));
+        self.assert_exits(process, Some("the lock is lost"));
         std::thread::sleep(Duration::from_millis(300));
         assert_eq!(self.steps_done(), done, "it worked without the lock");
     }
 
     fn releases_the_lock_if_its_work_fails(&self) {
-        let expired = self.expired();
+        let expired = self.expired_sessions_metric();
         fs::remove_file(self.log()).and_then(|()| fs::create_dir(self.log())).expect("replaced");
         let (process, token) = self.start("2");
         assert!(token.is_some());
-        self.ends(process, Some("backup.log"));
-        self.has_released(&expired);
+        self.assert_exits(process, Some("backup.log"));
+        self.assert_released(&expired);
         fs::remove_dir(self.log()).expect("removed");
     }
 
-    fn is_safe(&self) {
+    fn assert_safe(&self) {
         let take_over = |service: &Service| {
             let session = service.open("next", 60_000);
             until("the lock passes on", || service.of(&session, "POST", "/v1/locks?name=backup&wait=50s").0 == 200);
@@ -169,18 +169,18 @@ impl Example {
 }
 
 #[test]
-fn the_example_in_shell_is_safe_to_copy() {
+fn the_shell_example_is_safe_to_copy() {
     if has("curl") && has("setsid") {
-        Example::new(&["sh", &source("with-lock.sh"), "sh", "-c", WORK, "work"]).is_safe();
+        Example::new(&["sh", &source("with-lock.sh"), "sh", "-c", WORK, "work"]).assert_safe();
     }
 }
 
 #[test]
-fn the_example_in_java_is_safe_to_copy() {
+fn the_java_example_is_safe_to_copy() {
     if has("javac") {
         let compile = ["javac", "-Xlint:all", "-Werror", "-d", ".", &source("Backup.java")];
         Example::new(&["java", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-cp", ".", "Backup"])
             .build(&compile)
-            .is_safe();
+            .assert_safe();
     }
 }

@@ -57,7 +57,7 @@ fn after_a_restart_the_page_leads_from_a_job_to_the_holder_that_delayed_it() {
 }
 
 #[test]
-fn the_kind_applies_before_the_limit_and_pages_separate_records_with_equal_starts() {
+fn the_kind_filter_applies_before_the_limit_and_paging_handles_equal_start_times() {
     let (server, client) = Server::serving();
     let service = Service::start(&server.endpoint);
     let _lock = block_on(client.acquire("a", Mode::Exclusive)).expect("it is free");

@@ -57,7 +57,7 @@ fn a_request_that_is_abandoned_while_it_waits_leaves_the_period_to_others_or_to_
 }
 
 #[test]
-fn a_run_over_http_has_an_outcome_and_a_skip_has_the_value_of_the_holder() {
+fn a_run_over_http_records_its_outcome_and_a_skip_shows_the_holders_value() {
     let server = Server::start();
     let service = Service::start(&server.endpoint);
     let [one, other] = ["one", "other"].map(|name| service.open(name, 60_000));

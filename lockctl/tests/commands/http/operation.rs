@@ -38,7 +38,7 @@ fn readiness_follows_the_cluster_and_metrics_count_the_callers() {
 }
 
 #[test]
-fn a_planned_stop_lets_a_holder_finish_and_leaves_no_session_behind() {
+fn a_graceful_shutdown_lets_a_holder_finish_and_leaves_no_session_behind() {
     let server = Server::start();
     let mut service = Service::start(&server.endpoint);
     let [holder, waiter] = ["holder", "waiter"].map(|name| service.open(name, 60_000));
@@ -58,7 +58,7 @@ fn a_planned_stop_lets_a_holder_finish_and_leaves_no_session_behind() {
 }
 
 #[test]
-fn callers_keep_their_locks_when_the_stop_does_not_wait_for_them() {
+fn callers_keep_their_locks_when_the_shutdown_does_not_wait_for_them() {
     let server = Server::start();
     for (timeout, signals) in [("100ms", &[Signal::TERM][..]), ("1h", &[Signal::TERM, Signal::INT])] {
         let mut service = Service::start_with(&server.endpoint, "127.0.0.1:0", &["--stop-timeout", timeout]);
@@ -158,7 +158,7 @@ fn a_token_can_be_any_text_that_a_header_can_carry() {
 }
 
 #[test]
-fn idle_connections_beyond_the_limit_on_files_keep_no_caller_from_its_locks() {
+fn idle_connections_beyond_the_open_file_limit_do_not_lock_out_callers() {
     let server = Server::start();
     let mut limited = Command::new("sh");
     limited.args(["-c", r#"ulimit -n 200; exec "$0" serve --listen 127.0.0.1:0"#, env!("CARGO_BIN_EXE_lockctl")]);

@@ -89,7 +89,7 @@ fn l45_a_try_fails_while_a_caller_has_the_lock_and_succeeds_after_its_release() 
 }
 
 #[test]
-fn l45_a_try_of_a_lock_in_use_names_its_holder_and_does_not_join_the_queue() {
+fn l45_a_try_on_a_lock_in_use_reports_its_holder_and_does_not_join_the_queue() {
     let server = Server::start();
     let service = Service::start(&server.endpoint);
     let client = server.connect();
@@ -111,7 +111,7 @@ fn l45_a_try_of_a_lock_in_use_names_its_holder_and_does_not_join_the_queue() {
 }
 
 #[test]
-fn another_service_does_not_say_that_the_locks_of_a_session_are_released() {
+fn another_service_does_not_report_a_sessions_locks_as_released() {
     let server = Server::start();
     let service = Service::start(&server.endpoint);
     let other = Service::start(&server.endpoint);
@@ -177,7 +177,7 @@ fn a_request_whose_connection_is_closed_is_not_executed() {
 }
 
 #[test]
-fn a_release_without_a_number_that_a_repeated_acquire_has_overtaken_is_reported_as_a_loss() {
+fn an_unnumbered_release_overtaken_by_a_repeated_acquire_is_reported_as_a_loss() {
     let server = Server::start();
     let service = Service::start(&server.endpoint);
     let holder = service.open("holder", 60_000);
@@ -193,7 +193,7 @@ fn a_release_without_a_number_that_a_repeated_acquire_has_overtaken_is_reported_
 }
 
 #[test]
-fn a_forced_lock_stays_closed_while_its_holder_asks_again_without_knowing_of_the_loss() {
+fn a_force_released_lock_stays_blocked_while_its_holder_retries_unaware_of_the_loss() {
     let server = Server::start();
     let service = Service::start(&server.endpoint);
     let holder = service.open("holder", 4000);

@@ -13,7 +13,7 @@ use crate::program::{output, until};
 use crate::server::Server;
 
 #[test]
-fn a_renewal_shows_the_same_token_until_the_lease_of_the_cluster_session_is_over() {
+fn a_renewal_shows_the_same_token_until_the_cluster_sessions_lease_expires() {
     let (mut server, _) = Server::serving();
     let [long, short] =
         ["5m", "3s"].map(|lease| Service::start_with(&server.endpoint, "127.0.0.1:0", &["--lease", lease]));
@@ -38,7 +38,7 @@ fn a_renewal_shows_the_same_token_until_the_lease_of_the_cluster_session_is_over
 }
 
 #[test]
-fn c6_tries_over_http_and_of_lockctl_outlast_a_restart_of_the_primary() {
+fn c6_http_and_lockctl_tries_survive_a_restart_of_the_primary() {
     let (mut server, holder) = Server::serving();
     let _held = block_on(holder.acquire("busy", Mode::Exclusive)).expect("it is free");
     let service = Service::start_without_token(&server.endpoint);
@@ -82,7 +82,7 @@ fn c6_tries_over_http_and_of_lockctl_outlast_a_restart_of_the_primary() {
 }
 
 #[test]
-fn c6_a_wait_and_the_report_of_a_success_outlast_an_outage() {
+fn c6_a_wait_and_a_success_report_survive_an_outage() {
     let (mut server, _) = Server::serving();
     let service = Service::start_without_token(&server.endpoint);
     let job = service.open("job", 60_000);

@@ -15,7 +15,7 @@ const DETAILS: &str = "document.getElementById('details').textContent";
 const HEALTH: &str = "document.getElementById('health').textContent";
 
 #[test]
-fn the_page_shows_a_fail_over_and_the_end_of_the_service() {
+fn the_page_shows_a_failover_and_the_services_shutdown() {
     let mut server = Server::start_members(3);
     let mut service = Service::start(&server.endpoint);
     let Some(page) = Browser::open(&service.url, 1280, "light") else { return };
@@ -32,7 +32,7 @@ fn the_page_shows_a_fail_over_and_the_end_of_the_service() {
 }
 
 #[test]
-fn the_page_shows_a_silent_cluster() {
+fn the_page_shows_an_unresponsive_cluster() {
     let server = Server::start();
     let service = Service::start(&server.endpoint);
     let Some(page) = Browser::open(&service.url, 1280, "light") else { return };
@@ -47,7 +47,7 @@ fn the_page_shows_a_silent_cluster() {
 }
 
 #[test]
-fn the_page_tells_two_clusters_from_an_outage() {
+fn the_page_distinguishes_two_clusters_from_an_outage() {
     let [(first, _), (mut second, _)] = [Server::serving(), Server::serving()];
     let service = Service::start(&format!("{},{}", first.endpoint, second.endpoint));
     let Some(page) = Browser::open(&service.url, 1280, "light") else { return };
@@ -59,7 +59,7 @@ fn the_page_tells_two_clusters_from_an_outage() {
 }
 
 #[test]
-fn names_and_values_stay_text_and_a_forced_release_needs_the_token() {
+fn names_and_values_are_rendered_as_text_and_a_forced_release_needs_the_token() {
     let server = Server::start();
     let client = server.connect();
     let guard = block_on(client.acquire("<b>&\"", Mode::Exclusive)).expect("it is free");

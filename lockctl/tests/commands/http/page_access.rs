@@ -35,7 +35,7 @@ fn take_away_until_the_service_dies(page: &Browser, service: Service, [taken, ke
 }
 
 #[test]
-fn with_https_and_rules_for_one_prefix_the_page_checks_the_token_and_takes_a_lock_away() {
+fn with_https_and_rules_for_one_prefix_the_page_checks_the_token_and_forces_a_release() {
     let rules = "[[rule]]\nclient = 'me'\nprefix = 'team/'\nmay = ['list', 'force-release']\n\
                  [[rule]]\nclient = 'me'\nmay = ['acquire', 'reserve']";
     let cluster = start_with_rules("", Some(rules));
@@ -102,7 +102,7 @@ fn start_proxy(program: &str, dir: &Path, service: &Service) -> (Process, String
 }
 
 #[test]
-fn behind_a_proxy_the_page_works_and_an_error_page_of_the_proxy_is_an_unknown_outcome() {
+fn the_page_works_behind_a_proxy_and_treats_a_proxy_error_page_as_an_unknown_outcome() {
     let server = Server::start();
     let dir = tempfile::tempdir().expect("a directory");
     let token = dir.path().join("token").display().to_string();
@@ -115,7 +115,7 @@ fn behind_a_proxy_the_page_works_and_an_error_page_of_the_proxy_is_an_unknown_ou
         let service =
             Service::start_with(&server.endpoint, "127.0.0.1:0", &["--token-file", &token, "--require-token"]);
         let (_proxy, address) = start_proxy(program, dir.path(), &service);
-        page.go(&format!("http://{address}"));
+        page.navigate(&format!("http://{address}"));
         page.wait(SIGN_IN_IS_OPEN);
         page.submit_token("sign-in", TOKEN);
         page.shows("#rows", "kept");

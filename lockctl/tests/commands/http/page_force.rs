@@ -16,7 +16,7 @@ fn has_focus(page: &Browser, selector: &str) {
 }
 
 #[test]
-fn a_lock_that_was_taken_from_a_silent_holder_says_so_even_without_waiters() {
+fn a_lock_force_released_from_a_silent_holder_is_shown_as_such_even_without_waiters() {
     let server = Server::start();
     let service = connected(&server);
     let silent = service.open("silent", 600_000);

@@ -9,7 +9,7 @@ use crate::server::Server;
 const NAMES: &str = "[...document.querySelectorAll('#rows td:first-child .name')].map((it) => it.textContent).join()";
 
 /// Searches for `text`, and waits until the row with this name is the only one in the list.
-fn finds(page: &Browser, text: &str, name: &str) {
+fn assert_search_finds(page: &Browser, text: &str, name: &str) {
     page.search("no such row");
     page.shows("#empty:not([hidden])", "no such row");
     page.search(text);
@@ -17,7 +17,7 @@ fn finds(page: &Browser, text: &str, name: &str) {
 }
 
 #[test]
-fn each_run_shows_the_waits_of_its_own_time_without_calling_them_the_jobs() {
+fn each_run_shows_concurrent_waits_without_attributing_them_to_the_job() {
     let server = Server::start();
     let service = connected(&server);
     let [dump, first, inner, second, stranger] =
@@ -70,20 +70,20 @@ fn a_search_finds_inner_waits_borrowed_reservations_copied_text_and_every_holder
     let inner = [env!("CARGO_BIN_EXE_lockctl"), "run", "--name", "migrate", "db/schema", "--", "true"];
     let mut outer = lockctl(&server.endpoint, &[&["run", "--name", "report", "nightly", "--"][..], &inner].concat());
     let outer = Process(outer.spawn().expect("it starts"));
-    finds(&page, &format!("report pid {}", outer.0.id()), "nightly");
+    assert_search_finds(&page, &format!("report pid {}", outer.0.id()), "nightly");
     page.shows("#rows", "waiting for db/schema");
-    finds(&page, &page.text("#rows .who"), "nightly");
+    assert_search_finds(&page, &page.text("#rows .who"), "nightly");
     page.click("#rows .name");
     page.shows("#details .chain", "its nested command migrate");
     page.shows("#details-content .notice", "Ultimately blocked by pg-dump");
     page.value("location.hash = ''");
 
     assert_eq!(page.value("document.getElementById('search').maxLength"), -1);
-    finds(&page, &long_name, &long_name);
+    assert_search_finds(&page, &long_name, &long_name);
 
     call(&service, "POST", "name=staging&holder=alice&for=60h&note=release-test", 200);
     let _borrowed = borrow(&server, "staging", "alice");
-    finds(&page, "alice", "staging");
+    assert_search_finds(&page, "alice", "staging");
     page.shows("#rows", "borrowed from alice: release-test 2 days 11 h left");
 
     for id in 0..53 {
@@ -119,7 +119,7 @@ fn an_exact_name_comes_first_in_every_list() {
 
     let Some(page) = Browser::open("about:blank", 1280, "light") else { return };
     for (list, column) in [("locks", "State"), ("jobs", "Schedule"), ("waits", "Waited"), ("sessions", "Lease")] {
-        page.go(&format!("{}/#list={list}&text=Report", service.url));
+        page.navigate(&format!("{}/#list={list}&text=Report", service.url));
         page.shows("#head", column);
         page.wait("document.querySelectorAll('#rows tr').length === 2");
         assert_eq!(page.text("#rows :is(.name, .client)"), "report", "{list}");

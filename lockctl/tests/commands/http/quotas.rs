@@ -5,7 +5,7 @@ use crate::program::until;
 use crate::tls::{configured, start_with_rules};
 
 #[test]
-fn a_refusal_names_the_quota_and_a_service_without_a_session_still_lists() {
+fn a_rejection_names_the_quota_and_a_service_without_a_session_can_still_list() {
     let rules = "[[rule]]\nclient = 'me'\nprefix = ''\nmay = ['acquire', 'list']\nquota = { sessions = 2, lock-entries = 20, marks = 1 }";
     let cluster = start_with_rules("", Some(rules));
     let serve =

@@ -48,7 +48,7 @@ fn wait_as_bob(service: &Service) -> TcpStream {
 }
 
 #[test]
-fn another_service_repeats_extends_and_frees_and_an_old_id_leaves_a_later_take_alone() {
+fn another_service_can_repeat_extend_and_free_and_an_old_id_spares_a_later_reservation() {
     let server = Server::start();
     let first = call(&connected(&server), "POST", "name=a&holder=alice&for=100s&note=test", 200);
     let service = connected(&server);
@@ -71,7 +71,7 @@ fn another_service_repeats_extends_and_frees_and_an_old_id_leaves_a_later_take_a
 }
 
 #[test]
-fn a_take_without_a_wait_gets_a_cached_lock_but_none_in_use() {
+fn reserving_without_waiting_gets_a_cached_lock_but_not_one_in_use() {
     let (server, client) = Server::serving();
     let service = connected(&server);
     let guard = block_on(client.acquire("a", Mode::Exclusive)).expect("it is free");
@@ -81,7 +81,7 @@ fn a_take_without_a_wait_gets_a_cached_lock_but_none_in_use() {
 }
 
 #[test]
-fn a_waiter_gets_the_lock_or_permit_and_keeps_it_after_the_end_of_its_session() {
+fn a_waiter_gets_the_lock_or_permit_and_keeps_it_after_its_session_ends() {
     let server = Server::start();
     let service = connected(&server);
     for limit in ["", "1"] {
@@ -110,7 +110,7 @@ fn a_waiter_that_disconnects_or_whose_service_stops_leaves_nothing() {
 }
 
 #[test]
-fn the_take_of_a_dead_service_does_not_keep_the_lock_for_the_lease_of_that_service() {
+fn a_dead_services_reservation_request_does_not_keep_the_lock_for_the_services_full_lease() {
     let server = Server::start();
     let service = connected(&server);
     let dying = Service::start_with(&server.endpoint, "127.0.0.1:0", &["--lease", "5m"]);
@@ -122,7 +122,7 @@ fn the_take_of_a_dead_service_does_not_keep_the_lock_for_the_lease_of_that_servi
 }
 
 #[test]
-fn a_waiting_take_keeps_its_place_in_a_failover_and_in_an_outage_that_outlasts_its_lease() {
+fn a_waiting_reservation_request_keeps_its_place_through_a_failover_and_a_long_outage() {
     let mut server = Server::start_members(3);
     server.text(&["members", "wait"]);
     let service = Service::start_with(&server.endpoint, "127.0.0.1:0", &["--lease", "5m"]);
@@ -174,7 +174,7 @@ fn pages_continue_within_the_permits_of_one_semaphore() {
 }
 
 #[test]
-fn a_wrong_take_is_refused_with_the_reason() {
+fn an_invalid_reservation_request_is_rejected_with_the_reason() {
     let service = Service::start(NO_SERVER);
     for (query, reason) in [
         ("for=1h", "'holder' is missing"),
@@ -195,7 +195,7 @@ fn a_wrong_take_is_refused_with_the_reason() {
 }
 
 #[test]
-fn the_body_of_a_form_is_refused_with_the_remedy() {
+fn a_form_encoded_body_is_rejected_with_a_remedy() {
     let service = Service::start(NO_SERVER);
     let form = [("Content-Type", "application/x-www-form-urlencoded")];
     for body in ["name=a&holder=x&for=1h", "for=1h&name=a&holder=x", "holder=x"] {

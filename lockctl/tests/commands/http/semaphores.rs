@@ -83,7 +83,7 @@ fn a_duration_that_lockctl_rejects_is_rejected_as_a_parameter_too() {
 }
 
 #[test]
-fn a_period_can_have_any_unit_of_a_fixed_length() {
+fn a_period_can_use_any_fixed_length_unit() {
     let server = Server::start();
     let service = Service::start(&server.endpoint);
     service.get("/v1/locks");

@@ -98,7 +98,7 @@ fn watchers_see_the_lock_of_a_dead_caller_as_lost() {
 }
 
 #[test]
-fn a_caller_whose_cluster_session_has_expired_learns_of_the_loss_and_can_go_on() {
+fn a_caller_whose_cluster_session_expired_learns_of_the_loss_and_can_continue() {
     let server = Server::start();
     let service = Service::start_with(&server.endpoint, "127.0.0.1:0", &["--lease", "1s"]);
     let client = server.connect();

@@ -75,7 +75,7 @@ fn with_a_certificate_the_service_speaks_https_and_refuses_an_expired_one() {
 }
 
 #[test]
-fn an_address_that_other_hosts_reach_needs_https_and_a_token() {
+fn an_address_reachable_from_other_hosts_needs_https_and_a_token() {
     // The service rejects the address before binding it, so the address need not exist.
     let (exit, _, stderr) = output(NO_SERVER, &["serve", "--listen", "192.0.2.1:7180"]);
     assert_eq!(exit, 2);

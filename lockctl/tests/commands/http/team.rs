@@ -24,7 +24,7 @@ fn names(rows: &Value) -> String {
 }
 
 #[test]
-fn the_page_shows_all_that_a_team_may_list_and_follows_a_change_of_its_rights() {
+fn the_page_shows_everything_a_team_may_list_and_follows_permission_changes() {
     let cluster = start_with_rules("", Some(&rules(&["team/", "public/", "team/j"])));
     let service =
         Service::spawn(configured(cluster.dir.path(), &["serve", "--trust-local", "--listen", "127.0.0.1:0"]));
@@ -74,7 +74,7 @@ fn the_page_shows_all_that_a_team_may_list_and_follows_a_change_of_its_rights() 
 }
 
 #[test]
-fn the_status_reports_the_wrong_files_of_a_member_and_a_gauge_those_of_the_service() {
+fn status_reports_a_members_invalid_files_and_a_gauge_reports_the_services() {
     let cluster = start_with_rules("", Some(&rules(&[])));
     let dir = cluster.dir.path();
     let service = Service::spawn(configured(dir, &["serve", "--trust-local", "--listen", "127.0.0.1:0"]));

@@ -44,7 +44,7 @@ fn a_ticket_works_once_ahead_of_the_queue_and_repeated_requests_get_the_same_ans
 }
 
 #[test]
-fn a_wrong_request_keeps_the_lock_or_ticket_and_its_answer_has_no_ticket() {
+fn an_invalid_request_keeps_the_lock_or_ticket_and_its_response_has_no_ticket() {
     let server = Server::start();
     let service = Service::start(&server.endpoint);
     let web = service.open("web", 600_000);

@@ -9,7 +9,7 @@ use crate::program::{in_parallel, until};
 use crate::server::Server;
 
 #[test]
-fn without_a_majority_changes_have_an_unknown_outcome_and_the_page_keeps_its_last_facts() {
+fn without_a_majority_changes_have_an_unknown_outcome_and_the_page_keeps_its_last_data() {
     let server = Server::start_members(3);
     let service = connected(&server);
     let [left, right] = ["left", "right"].map(|name| service.open(name, 600_000));

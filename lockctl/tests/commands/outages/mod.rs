@@ -140,14 +140,14 @@ fn c6_a_call_that_begins_in_an_outage_waits_as_long_as_its_user_allows() {
 }
 
 #[test]
-fn c6_a_missing_certificate_ends_a_patient_call() {
+fn c6_a_missing_certificate_fails_a_call_that_would_wait_out_an_outage() {
     let cluster = crate::tls::start_with_rules("", None);
     let (exit, _, stderr) = output(&cluster.endpoints[0].to_string(), &words("run --wait 1m a -- true"));
     assert!(exit == 69 && stderr.contains("set LOCK_TLS_CERT") && !stderr.contains(NO_ANSWER), "{stderr}");
 }
 
 #[test]
-fn the_flag_overrides_the_outage_grace_of_the_file() {
+fn the_flag_overrides_the_outage_grace_period_in_the_config_file() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("lockctl.toml");
     fs::write(&file, "outage-grace = '1m'").expect("written");
@@ -270,7 +270,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 }"#;
 
 #[test]
-fn l9_a_step_of_the_time_of_day_does_not_touch_the_command() {
+fn l9_a_wall_clock_jump_does_not_affect_the_command() {
     let server = serving();
     let mut run = Run::spawn_with(&server, "--lease 10s a --", |command, dir| {
         fs::write(dir.path().join("clock.c"), CLOCK).expect("written");
@@ -287,7 +287,7 @@ fn l9_a_step_of_the_time_of_day_does_not_touch_the_command() {
 }
 
 #[test]
-fn a_job_that_exceeds_its_maximum_hold_early_in_an_outage_does_not_wait_for_its_grace() {
+fn a_job_that_exceeds_its_maximum_hold_time_early_in_an_outage_skips_the_grace_period() {
     let server = serving();
     let mut run = Run::spawn(&server, &format!("--lease 6s --outage-grace 1h --max-hold 2s {JOB} --"));
     run.started();
@@ -296,7 +296,7 @@ fn a_job_that_exceeds_its_maximum_hold_early_in_an_outage_does_not_wait_for_its_
 }
 
 #[test]
-fn an_outage_that_ends_a_command_names_the_remedies() {
+fn an_outage_that_terminates_a_command_is_reported_with_remedies() {
     let server = serving();
     let mut both = ["--lease 3s a --", "--lease 3s --outage-grace 1s b --"].map(|line| Run::spawn(&server, line));
     let work = both.each_ref().map(Run::started);

@@ -18,7 +18,7 @@ use crate::server::Server;
 /// Runs the work in its own process group.
 const IN_OTHER_GROUP: &str = "sh other-group.sh";
 pub(super) const PAUSED: &str = "so the command is paused";
-pub(super) const CONTINUED: &str = "resumed the command";
+pub(super) const RESUMED: &str = "resumed the command";
 
 impl Run {
     /// Pauses the only member, waits until the work is paused, and returns what the work has written.
@@ -78,7 +78,7 @@ fn c14_commands_survive_the_loss_of_the_majority_with_their_tokens() {
         server.restart(member);
     }
     for (run, before) in all.iter_mut().zip(before) {
-        run.says(CONTINUED);
+        run.says(RESUMED);
         until("it works again", || run.work() != before);
         run.end_work();
         assert_eq!((run.exit(), run.stdout.next()), (Some(0), None));
@@ -135,7 +135,7 @@ fn l22_a_paused_command_never_runs_again_after_a_loss() {
 }
 
 #[test]
-fn the_lock_of_acquire_is_still_held_when_a_paused_script_continues() {
+fn a_lock_from_acquire_is_still_held_when_a_paused_script_resumes() {
     let server = serving();
     let acquire = format!("--pid {} inner", std::process::id());
     server.text(&words(&format!("acquire --lease 3s {acquire}")));
@@ -144,13 +144,13 @@ fn the_lock_of_acquire_is_still_held_when_a_paused_script_continues() {
     // Both leases expire during this time.
     sleep(Duration::from_secs(3));
     resume(&server);
-    run.says(CONTINUED);
+    run.says(RESUMED);
     assert!(!is_free(&server, "inner"));
     server.text(&words(&format!("release {acquire}")));
 }
 
 #[test]
-fn signals_wait_for_the_end_of_a_pause() {
+fn signals_are_deferred_until_a_pause_ends() {
     let server = serving();
     let mut run = Run::spawn(&server, &format!("{PAUSING} {JOB} --"));
     let work = run.started();
@@ -169,7 +169,7 @@ fn signals_wait_for_the_end_of_a_pause() {
 }
 
 #[test]
-fn l22_a_command_that_another_program_continues_is_paused_again() {
+fn l22_a_command_resumed_by_another_process_is_paused_again() {
     let server = serving();
     let run = Run::spawn(&server, &format!("{PAUSING} a -- {IN_OTHER_GROUP}"));
     let work = run.started();
@@ -194,7 +194,7 @@ fn l22_a_pause_reaches_processes_that_start_during_it() {
 }
 
 #[test]
-fn l22_only_a_nested_run_continues_its_own_command() {
+fn l22_only_a_nested_run_resumes_its_own_command() {
     let inner = ["--lease 1m b --", "--lease 3s --outage-grace 1m b -- env -i", "--lease 4s b --"];
     in_parallel(&inner, |inner| {
         let server = serving();
@@ -219,7 +219,7 @@ fn l22_only_a_nested_run_continues_its_own_command() {
             until("the inner lock has expired", || is_free(&other, "b"));
         }
         resume(&server);
-        run.says(CONTINUED);
+        run.says(RESUMED);
         if is_lost {
             return assert_eq!((run.exit(), run.work()), (Some(76), before));
         }

@@ -12,7 +12,7 @@ use lock_client::blocking::block_on;
 use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 use test_cluster::signal;
 
-use super::pauses::{CONTINUED, PAUSED, is_stopped, processes_with, status};
+use super::pauses::{PAUSED, RESUMED, is_stopped, processes_with, status};
 use super::{Run, WORK, resume, serving};
 use crate::fake::Cluster;
 use crate::http::caller::Process;
@@ -110,7 +110,7 @@ fn pause(server: &Server, all: &[Wrapped]) -> Vec<String> {
 }
 
 #[test]
-fn l22_no_wrapped_worker_writes_beside_a_rival() {
+fn l22_no_wrapped_worker_writes_while_a_rival_holds_the_lock() {
     let (server, rival) = Server::serving();
     let mut all = start_all(&server, PAUSING);
     let before = pause(&server, &all);
@@ -131,13 +131,13 @@ fn l22_no_wrapped_worker_writes_beside_a_rival() {
 }
 
 #[test]
-fn c14_each_wrapped_worker_continues_and_succeeds() {
+fn c14_each_wrapped_worker_resumes_and_succeeds() {
     let server = serving();
     let mut all = start_all(&server, PAUSING);
     let before = pause(&server, &all);
     resume(&server);
     for (it, before) in all.iter_mut().zip(before) {
-        it.run.says(CONTINUED);
+        it.run.says(RESUMED);
         until(&format!("it works again: {}", it.line), || it.run.work() != before);
         it.run.end_work();
         assert_eq!(it.run.exit(), Some(0), "{}", it.line);
@@ -145,7 +145,7 @@ fn c14_each_wrapped_worker_continues_and_succeeds() {
 }
 
 #[test]
-fn l22_a_signal_to_lockctl_ends_each_wrapped_worker_before_the_release() {
+fn l22_a_signal_to_lockctl_terminates_each_wrapped_worker_before_the_release() {
     let (server, rival) = Server::serving();
     let mut all = start_all(&server, "--lease 20s --outage-grace 2m");
     std::thread::scope(|scope| {
@@ -164,7 +164,7 @@ fn l22_a_signal_to_lockctl_ends_each_wrapped_worker_before_the_release() {
 }
 
 #[test]
-fn l22_a_worker_ends_if_its_script_answers_a_signal_with_a_success() {
+fn l22_a_worker_is_terminated_if_its_script_exits_successfully_on_a_signal() {
     let server = serving();
     for (lock, with) in [("a", Signal::TERM), ("b", Signal::USR1)] {
         let mut run = Run::spawn_with(&server, &format!("--linger 0 {lock} -- sh trap.sh"), |_, dir| {
@@ -178,7 +178,7 @@ fn l22_a_worker_ends_if_its_script_answers_a_signal_with_a_success() {
 }
 
 #[test]
-fn p3_a_worker_ends_if_a_signal_reaches_its_wrapper_before_lockctl() {
+fn p3_a_worker_is_terminated_if_a_signal_reaches_its_wrapper_before_lockctl() {
     let server = serving();
     let mut run = Run::spawn_with(&server, "--lease 1m a -- sh wrapper.sh", |_, dir| {
         fs::write(dir.path().join("wrapper.sh"), r#"setsid -fw "$@"; sleep 60"#).expect("written");
@@ -195,7 +195,7 @@ fn p3_a_worker_ends_if_a_signal_reaches_its_wrapper_before_lockctl() {
 }
 
 #[test]
-fn l22_an_orphan_in_another_session_is_paused_and_ends_with_the_lock() {
+fn l22_an_orphan_in_another_session_is_paused_and_terminated_when_the_lock_is_lost() {
     let server = serving();
     let mut run = Run::spawn_with(&server, "--lease 3s --outage-grace 3s a -- sh orphan.sh", |_, dir| {
         fs::write(dir.path().join("orphan.sh"), r#"setsid sh -c 'env -i "$@" &' sh "$@"; exec sleep 60"#)
@@ -207,7 +207,7 @@ fn l22_an_orphan_in_another_session_is_paused_and_ends_with_the_lock() {
 }
 
 #[test]
-fn l22_lingering_processes_are_paused_and_ended_with_their_daemons() {
+fn l22_lingering_processes_are_paused_and_terminated_with_their_daemons() {
     let causes = ["--lease 3s --outage-grace 3s", "--lease 3s"];
     in_parallel(&causes, |options| {
         let server = serving();
@@ -226,7 +226,7 @@ fn l22_lingering_processes_are_paused_and_ended_with_their_daemons() {
 }
 
 #[test]
-fn p4_a_daemon_survives_each_status_but_that_of_a_timeout_or_signal() {
+fn p4_a_daemon_survives_any_exit_status_except_that_of_a_timeout_or_signal() {
     let server = serving();
     for (status, survives) in [(0, true), (124, false), (128, true), (137, false), (255, true)] {
         let mut run = Run::spawn_with(&server, "--linger 0 a -- sh daemon.sh", |_, dir| {
@@ -243,7 +243,7 @@ fn p4_a_daemon_survives_each_status_but_that_of_a_timeout_or_signal() {
 }
 
 #[test]
-fn an_aborted_command_takes_its_orphans_along_but_no_inherited_child() {
+fn an_aborted_commands_orphans_are_terminated_but_inherited_children_are_not() {
     let server = serving();
     let dir = tempfile::tempdir().expect("a directory");
     let script = r#"setsid sh -c 'until [ -s orphan ]; do sleep 0.02; done; (sleep 20 &); echo $$ > inherited; exec sleep 20' &
@@ -273,7 +273,7 @@ while :; do setsid -w sh -c 'echo $$ >> work; exec sleep 20'; done & done; wait"
 }
 
 #[test]
-fn l22_one_sigterm_ends_each_paused_worker_without_a_continuation() {
+fn l22_one_sigterm_terminates_each_paused_worker_without_resuming_it() {
     let server = serving();
     let mut all = start_all(&server, PAUSING);
     let before = pause(&server, &all);
@@ -287,7 +287,7 @@ fn l22_one_sigterm_ends_each_paused_worker_without_a_continuation() {
 }
 
 #[test]
-fn l22_each_wrapped_worker_ends_if_lockctl_or_the_first_process_is_killed() {
+fn l22_each_wrapped_worker_is_terminated_if_lockctl_or_the_first_process_is_killed() {
     let server = serving();
     for kills_lockctl in [true, false] {
         let mut all = start_all(&server, "--lease 20s --shared");
@@ -311,7 +311,7 @@ fn is_watchdog(pid: i32) -> bool {
 }
 
 #[test]
-fn a_daemon_survives_the_normal_end_of_a_command_that_was_paused_and_reloaded() {
+fn a_daemon_survives_the_normal_exit_of_a_command_that_was_paused_and_reloaded() {
     let server = serving();
     let mut run = Run::spawn_with(&server, &format!("{PAUSING} a -- sh daemon.sh"), |_, dir| {
         let script = r#"trap 'echo > reloaded' USR1; setsid -f sh -c 'echo $$ > pid; while [ -e pid ]; do sleep 0.1; done'
@@ -321,7 +321,7 @@ fn a_daemon_survives_the_normal_end_of_a_command_that_was_paused_and_reloaded() 
     let daemon = pid_in(&run.file("pid"));
     run.pause(&server, daemon);
     resume(&server);
-    run.says(CONTINUED);
+    run.says(RESUMED);
     run.signal(Signal::USR1);
     until("it has reloaded", || run.file("reloaded").exists());
     run.end_work();

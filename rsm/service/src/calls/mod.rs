@@ -33,10 +33,10 @@ use crate::{ConnectionCounters, TurnedAway};
 /// and stops reading from a client that does not read.
 const CALLS_MAX: usize = 256;
 /// Maximum number of calls in flight on one connection that have large responses, such as pages and parts of backups.
-const LARGE_MAX: usize = 8;
+const LARGE_CALLS_MAX: usize = 8;
 /// How long a client may go without reading any of a response before its connection is closed. A client that was merely
 /// suspended reconnects.
-const UNREAD_MAX: Duration = Duration::from_secs(10);
+const WRITE_STALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Calls that just wait for an event, and use little memory while they do. They have their own limit, so that they
 /// cannot crowd out other calls.
@@ -55,12 +55,12 @@ impl<In> LongPolls<In> {
 
 /// A permit that a call must take before it builds a large response.
 #[derive(Clone, Debug)]
-pub struct LargePlace {
+pub struct LargeResponsePermit {
     places: Arc<Semaphore>,
     taken: Arc<OnceCell<OwnedSemaphorePermit>>,
 }
 
-impl LargePlace {
+impl LargeResponsePermit {
     /// Waits until the connection has fewer than eight large responses in flight.
     pub async fn take(&self) {
         // An error means that the semaphore is closed, which never happens.
@@ -72,7 +72,7 @@ impl LargePlace {
 #[derive(Clone, Debug)]
 pub struct Call {
     /// The permit for building a large response.
-    pub large: LargePlace,
+    pub large: LargeResponsePermit,
     /// Can be upgraded only while the connection is open.
     pub connection: Weak<()>,
 }
@@ -112,7 +112,7 @@ pub async fn serve_calls<In, Out, Answer, Transport>(
     Transport: Sink<tarpc::Response<Out>, Error = io::Error>,
 {
     let peer = connection.peer();
-    let new_call = call_maker();
+    let new_call = call_factory();
     let start = |request: tarpc::Request<In>, arrival: Arrival<'_, Out>| {
         let request_id = request.id;
         let span = call_span(&request);
@@ -126,31 +126,31 @@ pub async fn serve_calls<In, Out, Answer, Transport>(
         let work = Box::pin(answer(request.context, message, call)).instrument(span);
         Some(work.map(move |message| Some((tarpc::Response { request_id, message }, large))).right_future())
     };
-    let transport = Draining::new(to_transport(connection.with_stall_limit(UNREAD_MAX)), present);
+    let transport = Draining::new(to_transport(connection.with_stall_limit(WRITE_STALL_TIMEOUT)), present);
     if let Err(error) = dispatch(transport, long_polls, start).await {
         report(counters, &peer, &error);
     }
 }
 
 /// Creates the context for each call on one connection. The connection counts as open until this is dropped.
-fn call_maker() -> impl Fn() -> Call {
-    let places = Arc::new(Semaphore::new(LARGE_MAX));
+fn call_factory() -> impl Fn() -> Call {
+    let places = Arc::new(Semaphore::new(LARGE_CALLS_MAX));
     let open = Arc::new(());
     move || Call {
-        large: LargePlace { places: Arc::clone(&places), taken: Arc::default() },
+        large: LargeResponsePermit { places: Arc::clone(&places), taken: Arc::default() },
         connection: Arc::downgrade(&open),
     }
 }
 
 fn report(counters: &ConnectionCounters, peer: &str, error: &io::Error) {
-    if let Some(reason) = fault_of(error) {
+    if let Some(reason) = protocol_violation(error) {
         counters.turned_away(reason);
         tracing::info!(%peer, %error, "a client's connection was closed");
     }
 }
 
 /// How the client violated the protocol; `None` if the connection just broke.
-fn fault_of(cause: &io::Error) -> Option<TurnedAway> {
+fn protocol_violation(cause: &io::Error) -> Option<TurnedAway> {
     let cause = wire::innermost(cause);
     // An OS error has an error number, and means that the connection broke. Codec errors and write timeouts have none.
     if cause.raw_os_error().is_some() {

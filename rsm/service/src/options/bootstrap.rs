@@ -2,7 +2,7 @@
 //! operator's consent.
 //!
 //! Empty members cannot tell their first start from a restart after all disks were lost. **So unless it has
-//! `auto-init`, a member helps to create a cluster only for [`CONSENT`] after an operator asks it to.** A new cluster
+//! `auto-init`, a member helps to create a cluster only for [`CONSENT_DURATION`] after an operator asks it to.** A new cluster
 //! needs all members (S10), so a failed attempt has no later effect.
 
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::CommonSettings;
 
 /// How long one call allows the member to create a cluster. The operator's command repeats the call while it waits.
-const CONSENT: Duration = Duration::from_secs(5);
+const CONSENT_DURATION: Duration = Duration::from_secs(5);
 
 /// Whether a member helps to create a cluster. It answers [`rsm::Application::may_bootstrap`] and
 /// [`rsm::Application::defers_bootstrap`].
@@ -65,7 +65,7 @@ impl BootstrapPolicy {
                     .into())
             }
             BootstrapPolicy::ByOperator { consent_until } => {
-                Ok(consent_until.replace(Instant::now() + CONSENT).is_none())
+                Ok(consent_until.replace(Instant::now() + CONSENT_DURATION).is_none())
             }
             BootstrapPolicy::Automatic => Ok(false),
         }

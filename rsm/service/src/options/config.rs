@@ -11,7 +11,7 @@ use toml::de::{DeTable, DeValue, ValueDeserializer};
 use wire::input::{self, find_character, line_of, or_variable};
 use wire::secret::{hide_in, shown};
 
-use crate::member::list_warning;
+use crate::member::wildcard_address_warning;
 use crate::options::table::Variables;
 use crate::{MemberList, MemberSettings, Program, Setting, SettingsSource, SettingsTable};
 
@@ -150,7 +150,8 @@ impl MemberSettings {
         let metrics = metrics_listen.as_ref().map_or_else(|| "off".into(), ToString::to_string);
         let log_mib = node.ring_bytes >> 20;
         let volatile = if node.allow_volatile { " (RAM disk permitted by allow-volatile)" } else { "" };
-        let warning = list_warning(&node.members).map(|line| format!("warning     {line}\n")).unwrap_or_default();
+        let warning =
+            wildcard_address_warning(&node.members).map(|line| format!("warning     {line}\n")).unwrap_or_default();
         format!(
             "ok: member {} of cluster '{}'\nmembers     {members}\nlisten      {listen}{callers}\n\
              metrics     {metrics}\ndata-dir    {}{volatile}\ndurability  {}, with a log of {log_mib} MiB\n{warning}",
@@ -224,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_in_the_file_is_one_line_with_its_place_and_cause() {
+    fn a_config_file_error_is_one_line_with_its_location_and_cause() {
         let plain = |rest: &str| format!("{PLAIN}{rest}").into_bytes();
         for (text, expected) in [
             (plain("lunch = 1"), "counter.toml:4: unknown setting `lunch`, expected one of `id`, `cluster`"),
@@ -281,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_with_only_one_meaning_is_accepted_in_quotes_and_in_capitals() {
+    fn an_unambiguous_value_is_accepted_in_quotes_and_in_uppercase() {
         let text = PLAIN.replace("id = 2", "id = \"2\"")
             + "log-mib = '8'\nallow-volatile = \"true\"\nname = \"7\"\ndurability = \"Full-SS\"\nlog-format = \"JSON\"";
         let node = with_file(&[], text.as_bytes()).expect("right").node;

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_list_is_refused_in_one_line_with_the_cause() {
+    fn an_invalid_list_is_rejected_with_a_one_line_reason() {
         for (list, expected) in [
             ("", "the list is empty"),
             ("127.0.0.1:1", "use ID=HOST:PORT"),

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_that_do_not_fit_together_are_refused_with_the_cause() {
+    fn incompatible_flags_are_rejected_with_the_reason() {
         let cases: &[(&[&str], &str)] = &[
             (&[], "the setting 'id' is missing; pass --id, set COUNTER_ID"),
             (&["--id", "1"], "the setting 'cluster' is missing"),
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn without_tls_only_a_flag_allows_an_address_that_other_hosts_reach() {
+    fn without_tls_an_externally_reachable_address_needs_a_flag() {
         let plain = ["--id", "1", "--cluster", "1=10.0.0.1:7101", "--data-dir", DIR];
         settings(&[&plain[..], &["--insecure-listen-anywhere"]].concat()).expect("right");
         for own in ["127.0.0.2:1", "[::1]:1", "localhost:1", "unix:/run/plumeria"] {

@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn the_level_of_the_program_applies_to_this_crate() {
+    fn the_applications_log_level_applies_to_this_crate() {
         for (text, expected) in [
             ("info,rsm=debug", "rsm_service=info"),
             ("counter=debug,info", "rsm_service=debug"),

@@ -9,7 +9,7 @@ use opentelemetry_sdk::trace::{BatchConfig, BatchConfigBuilder, Sampler};
 use wire::input::{self, quoted};
 
 /// Numeric variables that the SDK reads itself, but without reporting invalid values.
-const NUMBERS: [&str; 5] = [
+const NUMERIC_VARIABLES: [&str; 5] = [
     "OTEL_BSP_SCHEDULE_DELAY",
     "OTEL_BSP_EXPORT_TIMEOUT",
     "OTEL_SPAN_ATTRIBUTE_COUNT_LIMIT",
@@ -65,14 +65,14 @@ impl Variables {
 
     fn read(variable: impl Fn(&str) -> Option<String>) -> Variables {
         let mut reader = Reader { variable, warnings: Vec::new() };
-        for name in NUMBERS {
+        for name in NUMERIC_VARIABLES {
             reader.parse(name, "a whole number", |text| text.parse::<u32>().ok());
         }
         for (names, reason) in UNSUPPORTED {
             let lines: Vec<String> = names.iter().flat_map(|name| reader.ignored(name, reason)).collect();
             reader.warnings.extend(lines);
         }
-        for name in with_form_for_traces("OTEL_EXPORTER_OTLP_PROTOCOL") {
+        for name in with_traces_variant("OTEL_EXPORTER_OTLP_PROTOCOL") {
             let expected = "http/protobuf, which is the only supported protocol";
             reader.parse(&name, expected, |text| (text == "http/protobuf").then_some(()));
         }
@@ -122,7 +122,7 @@ impl<F: Fn(&str) -> Option<String>> Reader<F> {
 
     /// A warning for each form of the variable that is set. It omits the value, which can contain a password.
     fn ignored(&self, name: &str, reason: &str) -> Vec<String> {
-        let set = with_form_for_traces(name).filter(|name| (self.variable)(name).is_some());
+        let set = with_traces_variant(name).filter(|name| (self.variable)(name).is_some());
         set.map(|name| format!("ignoring {name}: {reason}")).collect()
     }
 
@@ -133,7 +133,7 @@ impl<F: Fn(&str) -> Option<String>> Reader<F> {
 }
 
 /// Each exporter variable has a second form that applies only to traces.
-fn with_form_for_traces(name: &str) -> impl Iterator<Item = String> + use<> {
+fn with_traces_variant(name: &str) -> impl Iterator<Item = String> + use<> {
     let for_traces = name.strip_prefix("OTEL_EXPORTER_OTLP_").map(|rest| format!("OTEL_EXPORTER_OTLP_TRACES_{rest}"));
     std::iter::once(name.to_owned()).chain(for_traces)
 }
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sampler_is_named_in_any_case_and_an_invalid_value_is_reported_and_ignored() {
+    fn sampler_names_are_case_insensitive_and_an_invalid_value_is_reported_and_ignored() {
         for (name, ratio, expected, warnings) in [
             ("ALWAYS_OFF", "1", "AlwaysOff", 0),
             ("TraceIdRatio", "0.5", "TraceIdRatioBased(0.5)", 0),
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn each_variable_without_an_effect_is_reported() {
+    fn each_unsupported_variable_is_reported() {
         let variables = read(&[
             ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "http://me:toast@collector"),
             ("OTEL_EXPORTER_OTLP_TRACES_TIMEOUT", "5"),

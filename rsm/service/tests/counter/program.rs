@@ -133,7 +133,7 @@ pub(crate) fn main() -> ExitCode {
         Ok(flags) => flags,
         Err(exit) => return exit,
     };
-    if !PROGRAM.stay_with_parent() {
+    if !PROGRAM.exit_with_parent() {
         return ExitCode::from(EXIT_FAULT);
     }
     let settings = match PROGRAM.resolve(flags.serve, flags.config, |_| Ok(())) {

@@ -44,11 +44,11 @@ use crate::{
 const USELESS_ANSWERS_MAX: u32 = 12;
 /// Maximum delay between requests to a member that could not help, in retransmit intervals. Each answer may cost it a
 /// scan of its log.
-const PAUSE_MAX: u32 = 10;
+const RETRY_INTERVALS_MAX: u32 = 10;
 /// Requests start fewer than 2^n entries before the gap, where n is this number.
-const STEPS_BACK: u32 = 20;
+const LOOKBACK_MAX_DOUBLINGS: u32 = 20;
 /// Maximum number of members that are asked.
-const OTHERS_MAX: usize = 4 * MEMBERS_MAX;
+const PEERS_MAX: usize = 4 * MEMBERS_MAX;
 
 /// A store whose log is damaged.
 #[derive(Clone, Debug)]
@@ -211,7 +211,7 @@ impl Repair {
 
         for slot in &view.slots {
             let is_new = slot.member != self.identity.member && !self.others.contains(&slot.member);
-            if is_new && self.others.len() < OTHERS_MAX {
+            if is_new && self.others.len() < PEERS_MAX {
                 self.others.push(slot.member);
             }
         }
@@ -229,7 +229,7 @@ impl Repair {
     }
 
     /// Records that the store could not write the repaired log, so the member must copy everything.
-    pub fn cannot_be_stored(&mut self) {
+    pub fn on_store_failure(&mut self) {
         self.end_is_lost = true;
     }
 
@@ -344,7 +344,7 @@ impl Repair {
             let index = turn % self.others.len();
             let member = self.others[index];
             if now >= self.answers_of(member).pauses_until {
-                return self.ask(now, index, self.question(member), out);
+                return self.ask(now, index, self.next_request(member), out);
             }
         }
     }
@@ -355,7 +355,7 @@ impl Repair {
         let asked = self.answers_of.entry(to).or_default();
         asked.has_open_request = true;
         asked.pauses_until =
-            now + self.timing.retransmit * Micros::from((asked.answers / USELESS_ANSWERS_MAX).min(PAUSE_MAX));
+            now + self.timing.retransmit * Micros::from((asked.answers / USELESS_ANSWERS_MAX).min(RETRY_INTERVALS_MAX));
         out.send.push(Send { to, after: 0, message: Message::FetchLost { after, upto } });
     }
 
@@ -367,7 +367,7 @@ impl Repair {
     /// viewstamp, it only asks whether the member is the active primary.
     ///
     /// An answer does not say why it has no useful entries, so the repair rotates through three kinds of request.
-    fn question(&self, member: MemberId) -> (Viewstamp, Option<Viewstamp>) {
+    fn next_request(&self, member: MemberId) -> (Viewstamp, Option<Viewstamp>) {
         if self.end_is_lost {
             return (self.last(), None);
         }
@@ -385,7 +385,7 @@ impl Repair {
             // the last gap. The distance doubles with each attempt, and eventually resets to one entry, because the
             // other log may not reach back that far.
             1 => {
-                let entries_back = 1 << (answers / 3 % STEPS_BACK);
+                let entries_back = 1 << (answers / 3 % LOOKBACK_MAX_DOUBLINGS);
                 let earlier_entry = self.entries.range(..=before_gap.op).rev().nth(entries_back);
                 let start = earlier_entry.map_or(self.base, |(_, entry)| entry.viewstamp);
                 (start, self.gaps().last().map(|(_, end)| end))
@@ -501,7 +501,7 @@ impl Repair {
         } else if let Some((index, _)) = self.asked {
             let question = match self.chain.last() {
                 Some(entry) => (entry.viewstamp, Some(self.chain_upto)),
-                None => self.question(self.others[index]),
+                None => self.next_request(self.others[index]),
             };
             self.ask(now, index, question, out);
         }

@@ -26,7 +26,7 @@ fn log(viewstamps: &[Viewstamp]) -> Vec<Entry> {
 }
 
 /// Ops 1 to 9 of view 1, one in each entry.
-fn nine() -> Vec<Entry> {
+fn nine_entries() -> Vec<Entry> {
     log(&(1..=9).map(|op| at(1, op)).collect::<Vec<_>>())
 }
 
@@ -60,7 +60,7 @@ fn repair(damaged: Damaged) -> Repair {
 }
 
 /// The request that the repair sends at this time, and its receiver.
-fn asked(repair: &mut Repair, now: Micros) -> Option<(MemberId, Viewstamp, Option<Viewstamp>)> {
+fn sent_request(repair: &mut Repair, now: Micros) -> Option<(MemberId, Viewstamp, Option<Viewstamp>)> {
     let mut out = Output::default();
     repair.on_tick(now, &mut out);
     let sent = out.send.pop()?;
@@ -70,7 +70,7 @@ fn asked(repair: &mut Repair, now: Micros) -> Option<(MemberId, Viewstamp, Optio
     }
 }
 
-fn told(repair: &mut Repair, from: u64, message: Message) -> Option<Message> {
+fn deliver(repair: &mut Repair, from: u64, message: Message) -> Option<Message> {
     let mut out = Output::default();
     repair.on_message(0, identity(from), message, &mut out);
     out.send.pop().map(|sent| sent.message)
@@ -81,23 +81,23 @@ fn kept(upto: Viewstamp, previous: Viewstamp, entries: &[Entry], serves: bool) -
     Message::Kept { upto: Some(upto), previous, entries, serves }
 }
 
-fn is_given_up(repair: &mut Repair) -> bool {
+fn is_abandoned(repair: &mut Repair) -> bool {
     repair.take_verdict() == Some(Verdict::GivenUp)
 }
 
 #[test]
 fn a_gap_is_filled_by_several_answers() {
-    let nine = nine();
+    let nine = nine_entries();
     let mut repair = repair(damaged(1, without(&nine, 4..=6), 6));
-    assert_eq!(asked(&mut repair, 0), Some((MemberId(2), at(1, 3), Some(at(1, 6)))));
-    let next = told(&mut repair, 2, kept(at(1, 6), at(1, 3), &nine[3..5], false));
+    assert_eq!(sent_request(&mut repair, 0), Some((MemberId(2), at(1, 3), Some(at(1, 6)))));
+    let next = deliver(&mut repair, 2, kept(at(1, 6), at(1, 3), &nine[3..5], false));
     assert_eq!(
         next,
         Some(Message::FetchLost { after: at(1, 5), upto: Some(at(1, 6)) }),
         "it asks the same member for more at once"
     );
     assert_eq!(repair.take_verdict(), None);
-    told(&mut repair, 2, kept(at(1, 6), at(1, 5), &nine[5..6], false));
+    deliver(&mut repair, 2, kept(at(1, 6), at(1, 5), &nine[5..6], false));
     let expected: Vec<_> = nine[3..].iter().cloned().map(Arc::new).collect();
     assert_eq!(repair.take_verdict(), Some(Verdict::Whole(expected)));
     assert_eq!(repair.fetched_ops(), &BTreeMap::from([(MemberId(2), 3)]));
@@ -106,16 +106,17 @@ fn a_gap_is_filled_by_several_answers() {
 
 #[test]
 fn all_members_are_asked_in_turn() {
-    let mut repair = repair(damaged(2, without(&nine(), 4..=6), 6));
-    let whom: Vec<_> = (0..6).filter_map(|turn| asked(&mut repair, turn * RETRANSMIT / 2)).map(|(to, ..)| to).collect();
+    let mut repair = repair(damaged(2, without(&nine_entries(), 4..=6), 6));
+    let whom: Vec<_> =
+        (0..6).filter_map(|turn| sent_request(&mut repair, turn * RETRANSMIT / 2)).map(|(to, ..)| to).collect();
     assert_eq!(whom, [MemberId(1), MemberId(3), MemberId(1)]);
 }
 
 #[test]
 fn entries_that_do_not_fit_the_gap_are_ignored() {
-    let nine = nine();
+    let nine = nine_entries();
     let mut repair = repair(damaged(1, without(&nine, 4..=6), 6));
-    asked(&mut repair, 0);
+    sent_request(&mut repair, 0);
     let other = entry(at(1, 3), at(2, 4));
     let beyond = log(&[at(1, 3), at(1, 7)]);
     let wrong = [
@@ -128,7 +129,7 @@ fn entries_that_do_not_fit_the_gap_are_ignored() {
         kept(at(1, 6), at(1, 3), &[], false),
     ];
     for message in wrong {
-        assert_eq!(told(&mut repair, 2, message.clone()), None, "{message:?}");
+        assert_eq!(deliver(&mut repair, 2, message.clone()), None, "{message:?}");
         assert_eq!(repair.gap(), Some((at(1, 3), at(1, 6))), "{message:?}");
     }
 }
@@ -140,8 +141,8 @@ fn entries_that_a_lost_record_had_truncated_are_replaced() {
     let old = log(&[at(1, 1), at(1, 2), at(1, 3), at(1, 4), at(1, 5)]);
     let new = log(&[at(1, 1), at(1, 2), at(1, 3), at(2, 4), at(2, 5), at(2, 6), at(2, 7), at(2, 8), at(2, 9)]);
     let mut repair = repair(damaged(1, [&old[..], &new[7..]].concat(), 7));
-    assert_eq!(asked(&mut repair, 0), Some((MemberId(2), at(1, 5), Some(at(2, 7)))));
-    told(&mut repair, 2, kept(at(2, 7), at(1, 3), &new[3..7], false));
+    assert_eq!(sent_request(&mut repair, 0), Some((MemberId(2), at(1, 5), Some(at(2, 7)))));
+    deliver(&mut repair, 2, kept(at(2, 7), at(1, 3), &new[3..7], false));
     let expected: Vec<_> = new[3..].iter().cloned().map(Arc::new).collect();
     assert_eq!(repair.take_verdict(), Some(Verdict::Whole(expected)));
     assert_eq!(repair.into_stored_state().entries, new);
@@ -149,24 +150,24 @@ fn entries_that_a_lost_record_had_truncated_are_replaced() {
 
 #[test]
 fn two_damaged_logs_repair_each_other() {
-    let nine = nine();
+    let nine = nine_entries();
     let mut one = repair(damaged(1, without(&nine, 3..=5), 5));
     let mut two = repair(damaged(2, without(&nine, 5..=7), 7));
     // Both logs have lost op 5.
-    asked(&mut one, 0);
-    let answer = told(&mut two, 1, Message::FetchLost { after: at(1, 2), upto: Some(at(1, 5)) }).expect("an answer");
-    let again = told(&mut one, 2, answer).expect("it continues");
+    sent_request(&mut one, 0);
+    let answer = deliver(&mut two, 1, Message::FetchLost { after: at(1, 2), upto: Some(at(1, 5)) }).expect("an answer");
+    let again = deliver(&mut one, 2, answer).expect("it continues");
     assert_eq!(again, Message::FetchLost { after: at(1, 4), upto: Some(at(1, 5)) });
-    let answer = told(&mut two, 1, again).expect("an answer");
+    let answer = deliver(&mut two, 1, again).expect("an answer");
     assert_matches!(&answer, Message::Kept { entries, serves: false, .. } if entries.is_empty());
-    assert_eq!((told(&mut one, 2, answer), one.take_verdict()), (None, None));
+    assert_eq!((deliver(&mut one, 2, answer), one.take_verdict()), (None, None));
     // A third member has it.
-    told(&mut one, 3, kept(at(1, 5), at(1, 4), &nine[4..5], false));
+    deliver(&mut one, 3, kept(at(1, 5), at(1, 4), &nine[4..5], false));
     assert_matches!(one.take_verdict(), Some(Verdict::Whole(_)));
     let question = Message::FetchLost { after: at(1, 4), upto: Some(at(1, 7)) };
-    asked(&mut two, 0);
-    let answer = told(&mut one, 2, question).expect("an answer");
-    told(&mut two, 1, answer);
+    sent_request(&mut two, 0);
+    let answer = deliver(&mut one, 2, question).expect("an answer");
+    deliver(&mut two, 1, answer);
     assert_matches!(two.take_verdict(), Some(Verdict::Whole(_)));
     assert_eq!((one.into_stored_state().entries, two.into_stored_state().entries), (nine.clone(), nine));
 }
@@ -174,7 +175,7 @@ fn two_damaged_logs_repair_each_other() {
 /// Messages have a maximum size, so the entries of one gap may come from several members.
 #[test]
 fn several_members_fill_one_gap() {
-    let nine = nine();
+    let nine = nine_entries();
     let mut repair = repair(damaged(1, without(&nine, 2..=8), 8));
     let upto = at(1, 8);
     // Member 2 has the whole log and sends three entries at a time. Member 3 has lost the last
@@ -184,8 +185,8 @@ fn several_members_fill_one_gap() {
         kept(upto, after, &nine[after.op as usize..(end as usize).max(after.op as usize)], false)
     };
     for turn in 0..6 {
-        let Some((to, after, _)) = asked(&mut repair, turn * RETRANSMIT) else { break };
-        told(&mut repair, to.0, answer(to, after)); // the next request is lost
+        let Some((to, after, _)) = sent_request(&mut repair, turn * RETRANSMIT) else { break };
+        deliver(&mut repair, to.0, answer(to, after)); // the next request is lost
     }
     assert_matches!(repair.take_verdict(), Some(Verdict::Whole(_)), "{:?}", repair.status().waits_for);
     assert_eq!(repair.into_stored_state().entries, nine);
@@ -209,61 +210,63 @@ fn entries_of_a_wrong_branch_are_replaced_by_those_of_another_member() {
         let dead = log(&dead);
         assert_repaired(damaged(1, without(&new, 3..=last_lost), last_lost), &new, |to, after, upto, most| match to {
             MemberId(2) => (after, dead.iter().filter(|entry| entry.previous >= after).cloned().collect()),
-            _ => from_whole(&new, after, upto, most),
+            _ => answer_from_full_log(&new, after, upto, most),
         });
     }
 }
 
 #[test]
-fn a_log_without_its_end_is_given_up_only_when_a_majority_serves() {
-    let with_a_gap = without(&nine()[..7], 3..=4);
-    for (entries, last_lost) in [(nine()[..6].to_vec(), 9), (Vec::new(), 9), (nine(), 9), (with_a_gap, 9)] {
+fn a_log_with_a_lost_tail_is_abandoned_only_when_a_majority_is_serving() {
+    let with_a_gap = without(&nine_entries()[..7], 3..=4);
+    for (entries, last_lost) in
+        [(nine_entries()[..6].to_vec(), 9), (Vec::new(), 9), (nine_entries(), 9), (with_a_gap, 9)]
+    {
         let mut repair = repair(damaged(1, entries, last_lost));
         for turn in 0..20 {
-            let (to, _, upto) = asked(&mut repair, turn * TIMEOUT).expect("it never ends");
+            let (to, _, upto) = sent_request(&mut repair, turn * TIMEOUT).expect("it never ends");
             assert_eq!(upto, None, "the end of the log is unknown");
             let answer = Message::Kept { upto, previous: at(1, 6), entries: Vec::new(), serves: false };
-            told(&mut repair, to.0, answer);
+            deliver(&mut repair, to.0, answer);
             assert_eq!(repair.take_verdict(), None);
         }
         let answer = Message::Kept { upto: None, previous: at(1, 6), entries: Vec::new(), serves: true };
-        told(&mut repair, 2, answer);
-        assert!(is_given_up(&mut repair));
+        deliver(&mut repair, 2, answer);
+        assert!(is_abandoned(&mut repair));
     }
 }
 
 #[test]
-fn a_store_is_given_up_after_many_useless_answers_of_a_serving_primary() {
-    let mut repair = repair(damaged(1, without(&nine(), 4..=6), 6));
+fn a_store_is_abandoned_after_many_useless_answers_from_an_active_primary() {
+    let mut repair = repair(damaged(1, without(&nine_entries(), 4..=6), 6));
     let nothing = |serves| kept(at(1, 6), at(1, 3), &[], serves);
     for turn in 0..u64::from(USELESS_ANSWERS_MAX) * 2 {
-        let (to, ..) = asked(&mut repair, turn * TIMEOUT).expect("it asks in turn");
-        told(&mut repair, to.0, nothing(to == MemberId(2)));
+        let (to, ..) = sent_request(&mut repair, turn * TIMEOUT).expect("it asks in turn");
+        deliver(&mut repair, to.0, nothing(to == MemberId(2)));
         assert_eq!(repair.take_verdict(), None, "turn {turn}");
     }
-    asked(&mut repair, 1_000 * TIMEOUT);
-    told(&mut repair, 3, nothing(false));
+    sent_request(&mut repair, 1_000 * TIMEOUT);
+    deliver(&mut repair, 3, nothing(false));
     assert_eq!(repair.take_verdict(), None);
-    told(&mut repair, 2, nothing(true));
-    assert!(is_given_up(&mut repair));
+    deliver(&mut repair, 2, nothing(true));
+    assert!(is_abandoned(&mut repair));
 }
 
 #[test]
-fn a_store_is_not_given_up_because_of_silence() {
-    let nine = nine();
+fn a_store_is_not_abandoned_when_no_member_answers() {
+    let nine = nine_entries();
     for silence in 1_000..1_004 {
         let mut repair = repair(damaged(1, without(&nine, 6..=7), 7));
         for turn in 0..silence {
-            asked(&mut repair, turn * TIMEOUT).expect("it continues to ask");
+            sent_request(&mut repair, turn * TIMEOUT).expect("it continues to ask");
         }
         // Then the others come back, and member 2 is serving. Its log starts after op 4.
         let verdict = (silence..silence + 100).find_map(|turn| {
-            let (to, after, upto) = asked(&mut repair, turn * TIMEOUT)?;
+            let (to, after, upto) = sent_request(&mut repair, turn * TIMEOUT)?;
             let is_known = to == MemberId(2) && after.op >= 4;
             let between =
                 nine.iter().filter(|entry| is_known && entry.viewstamp > after && Some(entry.viewstamp) <= upto);
             let answer = kept(upto?, after, &between.cloned().collect::<Vec<_>>(), to == MemberId(2));
-            told(&mut repair, to.0, answer);
+            deliver(&mut repair, to.0, answer);
             repair.take_verdict()
         });
         assert_matches!(verdict, Some(Verdict::Whole(_)), "{silence} unanswered requests: {verdict:?}");
@@ -272,13 +275,13 @@ fn a_store_is_not_given_up_because_of_silence() {
 
 #[test]
 fn outdated_answers_do_not_count_as_useless() {
-    let nine = nine();
+    let nine = nine_entries();
     let mut repair = repair(damaged(1, without(&without(&nine, 7..=7), 4..=4), 7));
-    asked(&mut repair, 0);
-    told(&mut repair, 2, kept(at(1, 4), at(1, 3), &nine[3..4], true));
+    sent_request(&mut repair, 0);
+    deliver(&mut repair, 2, kept(at(1, 4), at(1, 3), &nine[3..4], true));
     for _ in 0..100 {
         // The network duplicates the message.
-        told(&mut repair, 2, kept(at(1, 4), at(1, 3), &nine[3..4], true));
+        deliver(&mut repair, 2, kept(at(1, 4), at(1, 3), &nine[3..4], true));
     }
     assert_eq!(repair.take_verdict(), None);
     assert_eq!(repair.gap(), Some((at(1, 6), at(1, 7))));
@@ -287,31 +290,31 @@ fn outdated_answers_do_not_count_as_useless() {
 /// Otherwise two members with two gaps each could wait for each other forever.
 #[test]
 fn an_answer_that_ends_after_the_first_gap_fills_it() {
-    let nine = nine();
+    let nine = nine_entries();
     let mut repair = repair(damaged(1, without(&without(&nine, 8..=8), 4..=4), 8));
-    asked(&mut repair, 0);
+    sent_request(&mut repair, 0);
     // Asks from an earlier viewstamp, over both gaps. The other member has lost op 7.
-    told(&mut repair, 2, kept(at(1, 8), at(1, 2), &nine[2..6], false));
+    deliver(&mut repair, 2, kept(at(1, 8), at(1, 2), &nine[2..6], false));
     assert_eq!(repair.gap(), Some((at(1, 7), at(1, 8))));
-    told(&mut repair, 2, kept(at(1, 8), at(1, 7), &nine[7..8], false));
+    deliver(&mut repair, 2, kept(at(1, 8), at(1, 7), &nine[7..8], false));
     assert_matches!(repair.take_verdict(), Some(Verdict::Whole(_)));
     assert_eq!(repair.into_stored_state().entries, nine);
 }
 
 #[test]
 fn a_log_without_its_beginning_continues_from_the_snapshot() {
-    let nine = nine();
+    let nine = nine_entries();
     let mut broken = damaged(1, without(&nine, 1..=6), 6);
     broken.recovered.snapshot = Some(Arc::new(SnapshotImage::new(at(1, 4))));
     let mut repair = repair(broken);
-    assert_eq!(asked(&mut repair, 0), Some((MemberId(2), at(1, 4), Some(at(1, 6)))));
-    told(&mut repair, 2, kept(at(1, 6), at(1, 4), &nine[4..6], false));
+    assert_eq!(sent_request(&mut repair, 0), Some((MemberId(2), at(1, 4), Some(at(1, 6)))));
+    deliver(&mut repair, 2, kept(at(1, 6), at(1, 4), &nine[4..6], false));
     assert_matches!(repair.take_verdict(), Some(Verdict::Whole(entries)) if entries.len() == 5);
 }
 
 #[test]
 fn only_a_later_view_of_a_member_adds_members_to_ask() {
-    let mut repair = repair(damaged(1, without(&nine(), 4..=6), 6));
+    let mut repair = repair(damaged(1, without(&nine_entries(), 4..=6), 6));
     let known = repair.last_view().expect("its store has one").clone();
     let view = |number, member: u64| {
         let mut view = known.clone();
@@ -320,25 +323,26 @@ fn only_a_later_view_of_a_member_adds_members_to_ask() {
         view.slots.push(slot);
         Message::Paxos(paxos::Message::Decided { value: view })
     };
-    told(&mut repair, 2, view(1, 8));
-    told(&mut repair, 7, view(6, 9));
-    told(&mut repair, 2, view(5, 4));
-    let mut whom: Vec<u64> = (0..6).filter_map(|turn| Some(asked(&mut repair, turn * RETRANSMIT)?.0.0)).collect();
+    deliver(&mut repair, 2, view(1, 8));
+    deliver(&mut repair, 7, view(6, 9));
+    deliver(&mut repair, 2, view(5, 4));
+    let mut whom: Vec<u64> =
+        (0..6).filter_map(|turn| Some(sent_request(&mut repair, turn * RETRANSMIT)?.0.0)).collect();
     whom.sort_unstable();
     whom.dedup();
     assert_eq!((whom, repair.last_view().map(|view| view.number)), (vec![2, 3, 4], Some(5)));
 }
 
 /// Asks the others, one request at a time, until the repair finishes.
-fn converse(
+fn run_repair(
     repair: &mut Repair,
     answer: impl Fn(MemberId, Viewstamp, Viewstamp) -> (Viewstamp, Vec<Entry>),
 ) -> Option<Verdict> {
     for turn in 0..200 {
-        let mut question = asked(repair, turn * RETRANSMIT);
+        let mut question = sent_request(repair, turn * RETRANSMIT);
         while let Some((to, after, Some(upto))) = question {
             let (previous, entries) = answer(to, after, upto);
-            question = match told(repair, to.0, kept(upto, previous, &entries, false)) {
+            question = match deliver(repair, to.0, kept(upto, previous, &entries, false)) {
                 Some(Message::FetchLost { after, upto }) => Some((to, after, upto)),
                 _ => None,
             };
@@ -359,14 +363,14 @@ fn assert_repaired(
 ) {
     for most in [1, 2, 9] {
         let mut repair = repair(damaged.clone());
-        let verdict = converse(&mut repair, |to, after, upto| answer(to, after, upto, most));
+        let verdict = run_repair(&mut repair, |to, after, upto| answer(to, after, upto, most));
         assert_matches!(verdict, Some(Verdict::Whole(_)), "{most} at a time: {:?}", repair.status().waits_for);
         assert_eq!(repair.into_stored_state().entries, expected);
     }
 }
 
 /// The answer of a member with a complete log, with at most `most` entries.
-fn from_whole(log: &[Entry], after: Viewstamp, upto: Viewstamp, most: usize) -> (Viewstamp, Vec<Entry>) {
+fn answer_from_full_log(log: &[Entry], after: Viewstamp, upto: Viewstamp, most: usize) -> (Viewstamp, Vec<Entry>) {
     let on_log = |viewstamp| viewstamp == Viewstamp::default() || log.iter().any(|entry| entry.viewstamp == viewstamp);
     let before = log.iter().map(|entry| entry.viewstamp).filter(|viewstamp| *viewstamp <= after).max();
     let previous = if on_log(after) { after } else { before.unwrap_or_default() };
@@ -381,7 +385,7 @@ fn a_repair_asks_from_an_earlier_viewstamp_if_the_logs_differ_before_the_gap() {
     let new = log(&[at(1, 1), at(1, 2), at(1, 3), at(1, 4), at(1, 5), at(3, 6), at(3, 7)]);
     let old = log(&[at(1, 1), at(1, 2), at(1, 3), at(2, 4), at(2, 5)]);
     let damaged = damaged(1, [&old[..], &new[6..]].concat(), 6);
-    assert_repaired(damaged, &new, |_, after, upto, most| from_whole(&new, after, upto, most));
+    assert_repaired(damaged, &new, |_, after, upto, most| answer_from_full_log(&new, after, upto, most));
 }
 
 #[test]
@@ -390,7 +394,7 @@ fn a_gap_in_truncated_entries_is_filled_with_the_next_gap() {
     let new = log(&[at(1, 1), at(1, 2), at(1, 3), at(2, 4), at(2, 5), at(2, 6), at(2, 7)]);
     let old = log(&[at(1, 1), at(1, 2), at(1, 3), at(1, 4), at(1, 5), at(1, 6)]);
     let damaged = damaged(1, [&old[..3], &old[4..], &new[6..]].concat(), 6);
-    assert_repaired(damaged, &new, |_, after, upto, most| from_whole(&new, after, upto, most));
+    assert_repaired(damaged, &new, |_, after, upto, most| answer_from_full_log(&new, after, upto, most));
 }
 
 #[test]
@@ -400,13 +404,13 @@ fn duplicate_answers_count_once() {
     let old = log(&[at(1, 1), at(1, 2), at(1, 3), at(2, 4), at(2, 5)]);
     let mut repair = repair(damaged(1, [&old[..], &new[6..]].concat(), 6));
     for turn in 0..100 {
-        let Some((to, after, Some(upto))) = asked(&mut repair, turn * TIMEOUT) else { break };
+        let Some((to, after, Some(upto))) = sent_request(&mut repair, turn * TIMEOUT) else { break };
         // Member 2's log starts after op 2 and has nothing from view 2.
         let is_known = to == MemberId(2) && after.op >= 2 && after.view != 2;
         let between = new.iter().filter(|entry| is_known && entry.viewstamp > after && entry.viewstamp <= upto);
         let answer = kept(upto, after, &between.cloned().collect::<Vec<_>>(), to == MemberId(2));
         for _ in 0..2 {
-            told(&mut repair, to.0, answer.clone());
+            deliver(&mut repair, to.0, answer.clone());
         }
         match repair.take_verdict() {
             Some(verdict) => return assert_matches!(verdict, Verdict::Whole(_), "turn {turn}: {verdict:?}"),
@@ -423,15 +427,15 @@ fn a_member_whose_log_ends_between_two_gaps_fills_the_first() {
     let dropped = entry(at(1, 2), at(2, 3));
     let mut repair = repair(damaged(1, [&all[..2], &[dropped], &all[4..6], &all[7..]].concat(), 7));
     let questions = std::cell::Cell::new(0);
-    let verdict = converse(&mut repair, |to, after, upto| match to {
+    let verdict = run_repair(&mut repair, |to, after, upto| match to {
         // At first, member 3 is behind.
         _ if to == MemberId(3) && questions.replace(questions.get() + 1) < 9 => (after, Vec::new()),
         // This member is damaged too and has neither 4 nor 5.
         MemberId(2) => {
-            let (previous, entries) = from_whole(&all, after, upto, 9);
+            let (previous, entries) = answer_from_full_log(&all, after, upto, 9);
             (previous, entries.into_iter().take_while(|entry| entry.viewstamp.op < 4).collect())
         }
-        _ => from_whole(&all[..6], after, upto, 9),
+        _ => answer_from_full_log(&all[..6], after, upto, 9),
     });
     assert_eq!(
         (verdict, repair.gap()),
@@ -442,17 +446,17 @@ fn a_member_whose_log_ends_between_two_gaps_fills_the_first() {
 
 #[test]
 fn slow_answers_are_used() {
-    let nine = nine();
+    let nine = nine_entries();
     let mut repair = repair(damaged(1, without(&nine, 2..=8), 8));
     let mut on_their_way = std::collections::VecDeque::new();
     for turn in 0..200 {
-        if let Some((to, after, Some(upto))) = asked(&mut repair, turn * RETRANSMIT) {
+        if let Some((to, after, Some(upto))) = sent_request(&mut repair, turn * RETRANSMIT) {
             on_their_way.push_back((turn + 7, to, after, upto));
         }
         while on_their_way.front().is_some_and(|(due, ..)| *due <= turn) {
             let (_, to, after, upto) = on_their_way.pop_front().expect("looked at");
-            let (previous, entries) = from_whole(&nine, after, upto, 2);
-            let next = told(&mut repair, to.0, kept(upto, previous, &entries, to == MemberId(2)));
+            let (previous, entries) = answer_from_full_log(&nine, after, upto, 2);
+            let next = deliver(&mut repair, to.0, kept(upto, previous, &entries, to == MemberId(2)));
             if let Some(Message::FetchLost { after, upto: Some(upto) }) = next {
                 on_their_way.push_back((turn + 7, to, after, upto));
             }

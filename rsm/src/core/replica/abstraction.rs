@@ -58,7 +58,7 @@ impl<M: StateMachine> Replica<M> {
                 backup.unreachable = false;
                 backup.health = backup.health.map(without_time);
             }
-            Role::Primary(primary) => forget_time_of_primary(primary, now),
+            Role::Primary(primary) => erase_primary_timestamps(primary, now),
             Role::Leaving(leaving) => leaving.forget_time(now),
             Role::Retired { .. } => {}
         }
@@ -72,7 +72,7 @@ impl<M: StateMachine> Replica<M> {
     }
 }
 
-fn forget_time_of_primary(primary: &mut Primary, now: Micros) {
+fn erase_primary_timestamps(primary: &mut Primary, now: Micros) {
     primary.heartbeat_at = now;
     primary.moved_at = now;
     primary.entered_at = now;

@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 use paxos::Decree;
 
-use super::pace::Setback;
+use super::pace::FailureCause;
 use super::roles::{Bootstrapper, Role};
 use super::{Identity, Replica};
 use crate::{Bootstrap, ClusterId, Kind, MemberId, Message, Micros, Output, Slot, SlotState, StateMachine, View};
@@ -57,14 +57,14 @@ impl<M: StateMachine> Replica<M> {
         bootstrap.asked_at = Some(now);
         let shortest = BOOTSTRAP_TIMEOUT * retransmit;
         if bootstrap.proposal.as_ref().is_some_and(|(_, since, _)| now > since + self.pace.timeout(shortest)) {
-            self.pace.fail(Setback::BootstrapOverdue, shortest);
+            self.pace.fail(FailureCause::BootstrapOverdue, shortest);
             *bootstrap = Bootstrapper { asked_at: Some(now), ..Bootstrapper::default() };
         }
         let message = match &bootstrap.proposal {
             Some((view, ..)) => Message::Found { view: view.clone() },
             None => Message::Ask(own),
         };
-        for member in self.others_configured() {
+        for member in self.other_configured_members() {
             self.send(member, message.clone(), out);
         }
         self.bootstrap_if_all_agree(now, out);
@@ -152,7 +152,7 @@ impl<M: StateMachine> Replica<M> {
         }
 
         let record_number = self.records.last();
-        for member in self.others_configured() {
+        for member in self.other_configured_members() {
             self.send_after(record_number, member, Message::Found { view: view.clone() }, out);
         }
         // A single-member cluster has no answers to wait for.
@@ -164,7 +164,7 @@ impl<M: StateMachine> Replica<M> {
         self.settings.founding.members.iter().map(|(member, ..)| *member).min()
     }
 
-    fn others_configured(&self) -> Vec<MemberId> {
+    fn other_configured_members(&self) -> Vec<MemberId> {
         let me = self.identity.member;
         self.settings.founding.members.iter().map(|(member, ..)| *member).filter(|member| *member != me).collect()
     }
@@ -217,10 +217,10 @@ impl<M: StateMachine> Replica<M> {
         let all = view.slots.iter().all(|slot| slot.member == self.identity.member || stored.contains(&slot.member));
         if all {
             let view = view.clone();
-            self.pace.allow(2 * now.saturating_sub(*since)); // That was one step, and the next may be slower.
+            self.pace.raise_timeout_to(2 * now.saturating_sub(*since)); // That was one step, and the next may be slower.
             self.learn_first_view(now, view.clone(), out);
             let record_number = self.records.last();
-            for member in self.others_configured() {
+            for member in self.other_configured_members() {
                 let value = view.clone();
                 self.send_after(record_number, member, Message::Paxos(paxos::Message::Decided { value }), out);
             }
@@ -247,7 +247,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// A one-line explanation for the operator of why this member has no view yet. Configuration mistakes come first,
     /// because waiting will not fix them.
-    pub(super) fn bootstrap_waits_for(&self, bootstrap: &Bootstrapper) -> String {
+    pub(super) fn bootstrap_wait_reason(&self, bootstrap: &Bootstrapper) -> String {
         let own = &self.settings.founding;
         let mut silent = Vec::new();
         for (member, address, _) in &own.members {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::rules;
-pub(super) use super::rules::{highest, reached_by};
+pub(super) use super::rules::{highest_report, reached_by};
 use crate::core::log::Log;
 use crate::mutant::{self, Mutant};
 use crate::{MemberId, SlotState, View, Viewstamp};
@@ -58,7 +58,7 @@ pub(super) fn chosen_log(
         return reports.iter().max_by_key(|(_, last)| last.op).map(|(member, last)| (*member, *last));
     }
     if reports.len() >= view.majority() && mutant::is(Mutant::WitnessLogAlone) {
-        return highest(reports.iter());
+        return highest_report(reports.iter());
     }
     rules::chosen_log(view, reports, own)
 }

@@ -69,7 +69,7 @@ impl Transfer {
     }
 
     /// Whether this is a transfer of the snapshot with this last entry, size and digest.
-    fn is_of(&self, viewstamp: Viewstamp, size_bytes: u64, hash: u64) -> bool {
+    fn is_for_snapshot(&self, viewstamp: Viewstamp, size_bytes: u64, hash: u64) -> bool {
         self.viewstamp() == viewstamp && self.size_bytes == size_bytes && self.hash == hash
     }
 
@@ -156,7 +156,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Whether this member accepts snapshots from the given one. A backup accepts them from the
     /// primary, and a new primary from the member that has the chosen log.
-    fn is_my_source(&self, member: MemberId) -> bool {
+    fn accepts_snapshots_from(&self, member: MemberId) -> bool {
         match &self.role {
             Role::Backup(_) => self.is_primary_of_view(member),
             Role::Primary(primary) => matches!(primary.phase, Phase::Fetching { from, .. } if from == member),
@@ -175,7 +175,7 @@ impl<M: StateMachine> Replica<M> {
         hash: u64,
         out: &mut Output,
     ) {
-        if !self.is_my_source(from) || size_bytes > SNAPSHOT_MAX_BYTES || self.snapshots.lacks_room() {
+        if !self.accepts_snapshots_from(from) || size_bytes > SNAPSHOT_MAX_BYTES || self.snapshots.lacks_room() {
             return;
         }
         if viewstamp.op <= self.state.executed().op {
@@ -188,7 +188,7 @@ impl<M: StateMachine> Replica<M> {
         let view = self.view_number();
 
         match &mut self.transfer {
-            Some(transfer) if transfer.is_of(viewstamp, size_bytes, hash) => {
+            Some(transfer) if transfer.is_for_snapshot(viewstamp, size_bytes, hash) => {
                 if (transfer.from, transfer.view) == (from, view) {
                     return; // The tick repeats a lost request.
                 }
@@ -258,7 +258,7 @@ impl<M: StateMachine> Replica<M> {
             && transfer.view == view
             && now >= transfer.asked_at + transfer.backoff.interval(retransmit)
         {
-            transfer.backoff.on_repeated();
+            transfer.backoff.on_retransmitted();
             self.ask_for_chunk(now, out);
         }
     }

@@ -27,7 +27,7 @@ impl Contacts {
         self.heard.retain(|member, _| listed.contains_key(member) && listed.get(member) == before.get(member));
     }
 
-    pub(super) fn hear(&mut self, now: Micros, member: MemberId) {
+    pub(super) fn record_contact(&mut self, now: Micros, member: MemberId) {
         self.heard.insert(member, now);
     }
 

@@ -34,7 +34,8 @@ impl<M: StateMachine> Replica<M> {
             out.needs_skipped = true;
             return;
         }
-        let (previous, entries) = upto.and_then(|upto| self.kept(after, upto)).unwrap_or((after, Vec::new()));
+        let (previous, entries) =
+            upto.and_then(|upto| self.entries_for_gap(after, upto)).unwrap_or((after, Vec::new()));
         let serves = self.serves_without(now, from);
         self.send(from, Message::Kept { upto, previous, entries, serves }, out);
         // The sender may know only an old view, so send it the latest one to show which members it can ask.
@@ -43,12 +44,12 @@ impl<M: StateMachine> Replica<M> {
 
     /// The first entries for a gap from `after` to `upto` in another log. They start earlier if the logs differ before
     /// the gap. Returns `None` if this log does not hold `upto`.
-    fn kept(&self, after: Viewstamp, upto: Viewstamp) -> Option<(Viewstamp, Vec<Arc<Entry>>)> {
+    fn entries_for_gap(&self, after: Viewstamp, upto: Viewstamp) -> Option<(Viewstamp, Vec<Arc<Entry>>)> {
         if !self.log.contains(upto) {
             return None;
         }
         let previous = if self.log.contains(after) { after } else { self.log.floor(after)? };
-        let mut entries = self.log.after(previous, self.within_room(MESSAGE_MAX_BYTES));
+        let mut entries = self.log.after(previous, self.cap_to_log_size(MESSAGE_MAX_BYTES));
         entries.retain(|entry| entry.viewstamp <= upto);
         Some((previous, entries))
     }
@@ -67,11 +68,11 @@ impl<M: StateMachine> Replica<M> {
         match damage {
             // The next snapshot frees the damaged part. Skipped entries need not wait for it, because the disk may have
             // no room for one, and the store cannot repair later entries while they remain.
-            Damage::Log { op } if !self.log.can_store_again(op) => {
+            Damage::Log { op } if !self.log.can_rewrite(op) => {
                 if self.log.has_skipped() {
                     self.release_covered(out);
                 }
-                self.want_snapshot();
+                self.request_snapshot();
             }
             Damage::Log { op } => {
                 let entries = self.log.from(op);
@@ -79,7 +80,7 @@ impl<M: StateMachine> Replica<M> {
                 if self.log.bytes() + bytes > self.settings.log_capacity_bytes / 2 {
                     // The log has no room for a second copy of the entries. The next snapshot
                     // repairs it.
-                    self.want_snapshot();
+                    self.request_snapshot();
                 } else if !entries.is_empty() {
                     self.log.add_dead(bytes as u64);
                     self.persist(Record::Repair { entries }, out);

@@ -88,7 +88,7 @@ impl Election {
     }
 
     /// Whether this primary has proposed another member as the next one.
-    pub(super) fn hands_over(&self) -> bool {
+    pub(super) fn is_handing_over(&self) -> bool {
         self.candidacy.as_ref().is_some_and(|candidacy| candidacy.hands_over)
     }
 
@@ -97,7 +97,7 @@ impl Election {
     }
 
     /// Whether this member has proposed `member` as the primary of the next view.
-    pub(super) fn has_named(&self, member: MemberId) -> bool {
+    pub(super) fn has_nominated(&self, member: MemberId) -> bool {
         self.named.contains(&member)
     }
 

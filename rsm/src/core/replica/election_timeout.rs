@@ -3,7 +3,7 @@
 //! On a busy host, a process can stall for longer than [`Timing::suspect`]. Electing a new primary does not help,
 //! because it pauses too, and every failover makes all clients reconnect. Invariants:
 //!
-//! - **Two pauses within [`MEMORY`] raise the election timeout to cover the shorter one**, until [`MEMORY`] after the
+//! - **Two pauses within [`PAUSE_MEMORY`] raise the election timeout to cover the shorter one**, until [`PAUSE_MEMORY`] after the
 //!   later one, so a single pause does not slow down a later failover. The timeout is never shorter than
 //!   [`Timing::suspect`], and pauses raise it to at most [`ELECTION_TIMEOUT_MAX`].
 //! - **It also covers a pause that has ended within [`Timing::suspect`]**, so that a member that wakes up can hear the
@@ -29,7 +29,7 @@ use crate::{MemberId, Message, Micros, StateMachine, Timing};
 /// long.
 const ELECTION_TIMEOUT_MAX: Micros = 2_000_000;
 /// How long a pause is remembered, in µs. This is long enough to span the gaps in a load that recurs every minute.
-const MEMORY: Micros = 120_000_000;
+const PAUSE_MEMORY: Micros = 120_000_000;
 /// Number of pauses that can delay an answer: one in the requester and one in the responder.
 const PAUSES_IN_ROUND_TRIP: u64 = 2;
 
@@ -39,7 +39,7 @@ pub(super) struct Pauses {
     last_tick_at: Option<Micros>,
     /// The last regular message from each other member.
     last_signals: BTreeMap<MemberId, Signal>,
-    /// The pauses within [`MEMORY`], oldest first. They do not overlap, which limits them to a few hundred.
+    /// The pauses within [`PAUSE_MEMORY`], oldest first. They do not overlap, which limits them to a few hundred.
     recent: Vec<Pause>,
     /// The election timeout for repeated pauses in µs, or 0.
     lasting: Micros,
@@ -59,15 +59,15 @@ struct Pause {
     ended_at: Micros,
     /// The election timeout that covers this pause, in µs.
     timeout: Micros,
-    /// The greatest such value among the pauses within [`MEMORY`] before it, or 0.
+    /// The greatest such value among the pauses within [`PAUSE_MEMORY`] before it, or 0.
     timeout_before: Micros,
 }
 
 impl Pauses {
     /// Records a pause in this member itself, and forgets old pauses.
     pub(super) fn on_tick(&mut self, now: Micros, timing: &Timing) {
-        self.recent.retain(|pause| now < pause.ended_at + MEMORY);
-        self.update_lasting();
+        self.recent.retain(|pause| now < pause.ended_at + PAUSE_MEMORY);
+        self.update_baseline();
         if now >= self.brief_until {
             self.brief = 0;
         }
@@ -121,10 +121,10 @@ impl Pauses {
             Some(same) if since < same.ended_at => same.timeout = same.timeout.max(timeout),
             _ => self.recent.push(Pause { ended_at: now, timeout, timeout_before }),
         }
-        self.update_lasting();
+        self.update_baseline();
     }
 
-    fn update_lasting(&mut self) {
+    fn update_baseline(&mut self) {
         self.lasting = self.recent.iter().map(|pause| pause.timeout.min(pause.timeout_before)).max().unwrap_or(0);
     }
 }
@@ -132,11 +132,11 @@ impl Pauses {
 impl<M: StateMachine> Replica<M> {
     /// How long a primary may be silent before this member suspects it, in µs.
     pub(crate) fn election_timeout(&self) -> Micros {
-        self.lasting_election_timeout().max(self.pauses.brief)
+        self.baseline_election_timeout().max(self.pauses.brief)
     }
 
     /// The election timeout without its brief rise after each pause. This is the value that operators see.
-    pub(crate) fn lasting_election_timeout(&self) -> Micros {
+    pub(crate) fn baseline_election_timeout(&self) -> Micros {
         self.pauses.lasting.max(self.settings.timing.suspect)
     }
 
@@ -146,7 +146,7 @@ impl<M: StateMachine> Replica<M> {
     pub(crate) fn is_in_contact(&self, now: Micros) -> bool {
         let timing = self.settings.timing;
         match &self.role {
-            Role::Primary(primary) => self.silence_of_majority(now, primary) <= timing.step_down,
+            Role::Primary(primary) => self.time_since_majority_contact(now, primary) <= timing.step_down,
             Role::Backup(backup) => now <= backup.heard_at + timing.suspect,
             _ => false,
         }

@@ -22,7 +22,7 @@ const DIVERGED: &str = "keep its data directory, and see 'A member has diverged'
 
 /// If no state has a majority after this many stall times, all members stop. The *stall time* is how long a primary
 /// with work may go without making progress.
-const JUDGEMENT_TIMEOUT: u64 = 2;
+const DIVERGENCE_TIMEOUT: u64 = 2;
 
 /// The state machine, and how far it has executed the log.
 #[derive(Clone, Debug)]
@@ -163,7 +163,7 @@ impl<M: StateMachine> Replica<M> {
         {
             primary.is_serving = true;
             self.election.note_started();
-            self.pace.succeed();
+            self.pace.note_success();
             out.serving = Some(true);
         }
     }
@@ -186,14 +186,14 @@ impl<M: StateMachine> Replica<M> {
     /// Stops the members whose state differs from the majority's, this primary included.
     ///
     /// The primary calls this on every tick, using the results of [`Self::compare_with_backup`]. While neither side has
-    /// a majority, it waits up to [`JUDGEMENT_TIMEOUT`] for more results.
-    pub(super) fn judge_differences(&mut self, now: Micros, out: &mut Output) {
+    /// a majority, it waits up to [`DIVERGENCE_TIMEOUT`] for more results.
+    pub(super) fn resolve_divergence(&mut self, now: Micros, out: &mut Output) {
         let Some(view) = self.view() else { return };
         let Role::Primary(primary) = &self.role else { return };
         if primary.differing.is_empty() {
             return;
         }
-        let timeout = JUDGEMENT_TIMEOUT * self.settings.timing.stall;
+        let timeout = DIVERGENCE_TIMEOUT * self.settings.timing.stall;
         let is_overdue = primary.differing.values().any(|(.., since)| now > since + timeout);
         // The primary counts itself. A learner counts for neither side (S12), but is stopped like any other member
         // whose state differs.

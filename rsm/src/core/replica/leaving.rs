@@ -64,7 +64,7 @@ impl<M: StateMachine> Replica<M> {
         if self.view_number() > listed_in + 1 {
             self.leave(out); // Later views were decided without this member, so the others know.
         } else {
-            self.tell_of_last_view(now, out);
+            self.announce_last_view(now, out);
         }
     }
 
@@ -74,9 +74,9 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         if leaving.rounds < ROUNDS_MAX {
-            return self.tell_of_last_view(now, out);
+            return self.announce_last_view(now, out);
         }
-        let line = farewell(self.identity.member, self.view(), leaving.listed_in);
+        let line = exit_reason(self.identity.member, self.view(), leaving.listed_in);
         self.fail(
             format!(
                 "{line}. Too few other members responded, so keep this data directory until the cluster is \
@@ -88,7 +88,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Sends the last view to the others and asks for theirs. A member that knows the view answers
     /// with it.
-    fn tell_of_last_view(&mut self, now: Micros, out: &mut Output) {
+    fn announce_last_view(&mut self, now: Micros, out: &mut Output) {
         let Some(value) = self.view().cloned() else { return };
         if let Role::Leaving(leaving) = &mut self.role {
             leaving.rounds += 1;
@@ -105,7 +105,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Records that a member knows a decided view, and stops this member if enough others know the view that removed
     /// it.
-    pub(super) fn note_aware(&mut self, from: Identity, number: u64, out: &mut Output) {
+    pub(super) fn note_view_known_by(&mut self, from: Identity, number: u64, out: &mut Output) {
         let Some(view) = self.view() else { return };
         let majority = view.majority();
         let counts = number >= view.number
@@ -122,13 +122,13 @@ impl<M: StateMachine> Replica<M> {
     /// Stops the process, giving the reason.
     pub(super) fn leave(&self, out: &mut Output) {
         if let Role::Leaving(leaving) = &self.role {
-            self.fail(farewell(self.identity.member, self.view(), leaving.listed_in), out);
+            self.fail(exit_reason(self.identity.member, self.view(), leaving.listed_in), out);
         }
     }
 }
 
 /// Explains why the process is exiting.
-fn farewell(me: MemberId, view: Option<&View>, listed_in: Option<u64>) -> String {
+fn exit_reason(me: MemberId, view: Option<&View>, listed_in: Option<u64>) -> String {
     let number = view.map_or(0, |view| view.number);
     let before = listed_in.map_or(String::new(), |former| format!(", last listed in view {former}"));
     match view.and_then(|view| view.slot(me)) {

@@ -65,7 +65,7 @@ impl<M: StateMachine> Replica<M> {
         let checked = if removes_this_member {
             view.check_address(&change).and_then(|()| self.check_others_continue(now, &view))
         } else {
-            self.admissible(now, &view, &change).map(drop)
+            self.view_if_allowed(now, &view, &change).map(drop)
         };
         if let Err(reason) = checked {
             return out.changes.push((tag, Err(ChangeError::Refused(reason))));
@@ -77,7 +77,7 @@ impl<M: StateMachine> Replica<M> {
         }
 
         self.on_hand_over(now, None, out);
-        if !self.election.hands_over() {
+        if !self.election.is_handing_over() {
             let reason = format!(
                 "no replica can take over from primary {}; try again when one is in sync",
                 self.identity.member
@@ -102,7 +102,7 @@ impl<M: StateMachine> Replica<M> {
     fn check_others_continue(&self, now: Micros, view: &View) -> Result<(), String> {
         let left = view.voters().count() - 1;
         // The handover does not wait for later answers, so a raised election timeout must not count here.
-        let alive = self.heard_from(now.saturating_sub(self.settings.timing.suspect) + 1, view) - 1;
+        let alive = self.count_heard_since(now.saturating_sub(self.settings.timing.suspect) + 1, view) - 1;
         if alive < left / 2 + 1 {
             return Err(format!(
                 "without the primary, only {alive} of {left} members would be up and in sync, which is not a \
@@ -113,19 +113,19 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// The view that makes the change, if the change is currently allowed.
-    fn admissible(&self, now: Micros, view: &View, change: &Change) -> Result<View, String> {
+    fn view_if_allowed(&self, now: Micros, view: &View, change: &Change) -> Result<View, String> {
         let next = view.changed(change)?;
-        self.check_alive(now, view, &next)?;
-        self.check_held(view, &next)?;
+        self.check_majority_alive(now, view, &next)?;
+        self.check_barrier_replicated(view, &next)?;
         Ok(next)
     }
 
     /// Checks that a majority of the next view's voters is up, if the voters change.
-    fn check_alive(&self, now: Micros, view: &View, next: &View) -> Result<(), String> {
+    fn check_majority_alive(&self, now: Micros, view: &View, next: &View) -> Result<(), String> {
         if view.voters().eq(next.voters()) {
             return Ok(());
         }
-        let alive = self.heard_from(self.recently(now), next);
+        let alive = self.count_heard_since(self.recent_cutoff(now), next);
         if alive < next.majority() {
             let counted = next.voters().count();
             return Err(format!("only {alive} of {counted} members would be up and in sync, which is not a majority"));
@@ -139,7 +139,7 @@ impl<M: StateMachine> Replica<M> {
     /// The barrier is the view's first entry, so its holders also have all entries of earlier views. Witnesses do not
     /// count, because they keep only the end of the log. f is the number of voters that may be down, so each majority
     /// includes one of the f + 1 holders.
-    fn check_held(&self, view: &View, next: &View) -> Result<(), String> {
+    fn check_barrier_replicated(&self, view: &View, next: &View) -> Result<(), String> {
         let has_witness = next.voters().any(|slot| slot.kind == Kind::Witness);
         if !has_witness || view.voters().count() == next.voters().count() {
             return Ok(());
@@ -160,12 +160,12 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// The earliest time at which a message counts as recent.
-    fn recently(&self, now: Micros) -> Micros {
+    fn recent_cutoff(&self, now: Micros) -> Micros {
         now.saturating_sub(self.election_timeout()) + 1
     }
 
     /// How many of a view's in-sync members have been heard from at `since` or later, counting this primary.
-    fn heard_from(&self, since: Micros, view: &View) -> usize {
+    fn count_heard_since(&self, since: Micros, view: &View) -> usize {
         let Role::Primary(primary) = &self.role else { return 0 };
         let last_sign = |slot: &Slot| match primary.progress.get(&slot.member) {
             _ if slot.member == self.identity.member => Some(Micros::MAX),
@@ -184,7 +184,7 @@ impl<M: StateMachine> Replica<M> {
             return self.election.is_under_way();
         }
 
-        let next = match self.admissible(now, &view, &pending.change) {
+        let next = match self.view_if_allowed(now, &view, &pending.change) {
             Ok(next) => next,
             Err(reason) => {
                 // An earlier proposal of this change may still be decided (S11), in which case a rejection would be
@@ -198,7 +198,7 @@ impl<M: StateMachine> Replica<M> {
 
         // A member that was last heard from before the request may be down by now. The next heartbeats will tell.
         let changes_voters = !view.voters().eq(next.voters());
-        if changes_voters && self.heard_from(pending.asked_at, &next) < next.majority() {
+        if changes_voters && self.count_heard_since(pending.asked_at, &next) < next.majority() {
             return false;
         }
 
@@ -218,8 +218,8 @@ impl<M: StateMachine> Replica<M> {
         let view = self.serving_view()?;
         ready.into_iter().map(|member| view.with_learner_promoted(member)).find(|next| {
             next.may_follow(&view).is_ok()
-                && self.check_alive(now, &view, next).is_ok()
-                && self.check_held(&view, next).is_ok()
+                && self.check_majority_alive(now, &view, next).is_ok()
+                && self.check_barrier_replicated(&view, next).is_ok()
         })
     }
 
@@ -229,7 +229,7 @@ impl<M: StateMachine> Replica<M> {
         let Some(view) = self.paxos.as_ref().map(paxos::Node::last) else { return };
         let Some(pending) = &mut self.change else { return };
         let answer = match pending.proposed_in.take() {
-            Some(_) if is_made(&pending.change, view) => Ok(view.number),
+            Some(_) if is_applied(&pending.change, view) => Ok(view.number),
             Some(_) if view.number != before + 1 => Err(ChangeError::Unknown),
             // The instance decided a different view, so this primary tries again.
             _ if view.primary == self.identity.member => return,
@@ -239,7 +239,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Answers the change when this member stops being primary without entering a view.
-    pub(super) fn give_change_up(&mut self, out: &mut Output) {
+    pub(super) fn abandon_change(&mut self, out: &mut Output) {
         let proposed = self.change.as_ref().is_some_and(|pending| pending.proposed_in.is_some());
         self.answer_change(Err(if proposed { ChangeError::Unknown } else { ChangeError::ViewChanging }), out);
     }
@@ -248,7 +248,7 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn tick_change(&mut self, now: Micros, out: &mut Output) {
         let timeout = CHANGE_TIMEOUT * self.stall_timeout();
         if self.change.as_ref().is_some_and(|pending| now >= pending.asked_at + timeout) {
-            self.give_change_up(out);
+            self.abandon_change(out);
         }
     }
 
@@ -260,7 +260,7 @@ impl<M: StateMachine> Replica<M> {
 }
 
 /// Whether the view contains the change.
-fn is_made(change: &Change, view: &View) -> bool {
+fn is_applied(change: &Change, view: &View) -> bool {
     let slot = view.slot(change.member());
     match change {
         Change::Add { .. } => slot.is_some(),

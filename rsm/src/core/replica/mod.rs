@@ -161,7 +161,7 @@ impl<M: StateMachine> Replica<M> {
     /// Like [`Replica::settle`], but commands keep waiting, as they do while the window is full.
     pub(crate) fn settle_without_entries(&mut self, now: Micros, out: &mut Output) {
         self.execute(out);
-        self.tend_snapshot(out);
+        self.step_snapshot(out);
         self.measure(now);
         self.assert_state();
     }
@@ -217,7 +217,7 @@ impl<M: StateMachine> Replica<M> {
             return self.on_fetch_lost(now, from.member, after, upto, out);
         }
         if self.view().is_some_and(|view| view.lists(from.member, from.incarnation)) {
-            self.contacts.hear(now, from.member);
+            self.contacts.record_contact(now, from.member);
             self.pauses.on_message(now, from.member, &message, &self.settings.timing);
         }
         match message {
@@ -391,12 +391,12 @@ impl<M: StateMachine> Replica<M> {
     }
 
     fn persist(&mut self, record: Record, out: &mut Output) -> RecordNumber {
-        self.records.ask(record, out)
+        self.records.request(record, out)
     }
 
     fn persist_control(&mut self, out: &mut Output) -> RecordNumber {
         let control = self.control();
-        self.records.ask_for_control(control, out)
+        self.records.request_control(control, out)
     }
 
     fn append(&mut self, entry: Arc<Entry>, out: &mut Output) {

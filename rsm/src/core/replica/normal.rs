@@ -73,13 +73,13 @@ impl<M: StateMachine> Replica<M> {
 
     /// Whether the log has room for urgent commands. Its last eighth is reserved for barriers and
     /// truncations, and the other members would not accept more either.
-    fn has_reserve(&self) -> bool {
+    fn has_room_for_urgent(&self) -> bool {
         self.log.bytes() <= self.settings.log_capacity_bytes / 32 * 28
     }
 
     /// Whether more entries may be added without waiting for commits. Committed entries can be replaced by a snapshot,
     /// but all others must fit in the log.
-    fn has_window(&self) -> bool {
+    fn has_window_space(&self) -> bool {
         let uncommitted_bytes = self.log.bytes_between(self.log.commit().op, self.log.last().op);
         uncommitted_bytes <= self.settings.log_capacity_bytes as u64 / 4
     }
@@ -98,7 +98,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Caps the size of a batch or message when the log is small, so that no log grows by much in one step.
-    pub(super) fn within_room(&self, bytes: usize) -> usize {
+    pub(super) fn cap_to_log_size(&self, bytes: usize) -> usize {
         bytes.min(self.settings.log_capacity_bytes / 16)
     }
 
@@ -106,14 +106,14 @@ impl<M: StateMachine> Replica<M> {
     /// the log has no room.
     pub(super) fn form_batches(&mut self, now: Micros, out: &mut Output) {
         let view = self.view_number();
-        let batch_max_bytes = self.within_room(BATCH_MAX_BYTES);
+        let batch_max_bytes = self.cap_to_log_size(BATCH_MAX_BYTES);
         let mut formed = false;
         loop {
             let in_flight = self.log.count_after(self.log.commit().op);
             let previous = self.log.last();
             // Ordinary commands wait while the log is nearly full, or while too many of its bytes are uncommitted.
-            let only_urgent = !self.has_room() || !self.has_window();
-            let has_reserve = self.has_reserve();
+            let only_urgent = !self.has_room() || !self.has_window_space();
+            let has_reserve = self.has_room_for_urgent();
             let Role::Primary(primary) = &mut self.role else { return };
             if !primary.is_serving || in_flight >= WINDOW_ENTRIES || !has_reserve {
                 break;
@@ -143,7 +143,7 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn send_appends(&mut self, now: Micros, out: &mut Output) {
         let view = self.view_number();
         let commit = self.log.commit();
-        let message_max_bytes = self.within_room(MESSAGE_MAX_BYTES);
+        let message_max_bytes = self.cap_to_log_size(MESSAGE_MAX_BYTES);
         let Role::Primary(primary) = &mut self.role else { return };
         if primary.barrier().is_none() {
             return; // This log is not yet the one from which the view starts (S4).
@@ -206,7 +206,7 @@ impl<M: StateMachine> Replica<M> {
             }
             if is_up {
                 // The interval doubles, so that duplicates do not saturate a slow link.
-                progress.backoff.on_repeated();
+                progress.backoff.on_retransmitted();
             }
             if !self.log.contains(progress.sent)
                 || is_snapshot_smaller(self.snapshots.newest(), &self.state, &self.log, progress.sent)
@@ -437,11 +437,11 @@ impl<M: StateMachine> Replica<M> {
     pub(super) fn learn_commit(&mut self, commit: Viewstamp, out: &mut Output) {
         let upto = commit.min(self.log.verified());
         self.assert_may_execute(upto);
-        self.learn(upto, out);
+        self.execute_committed(upto, out);
     }
 
     /// Executes the log up to a committed viewstamp.
-    pub(super) fn learn(&mut self, known: Viewstamp, out: &mut Output) {
+    pub(super) fn execute_committed(&mut self, known: Viewstamp, out: &mut Output) {
         if known > self.log.commit() && self.log.contains(known) {
             self.log.commit_upto(known);
             self.execute(out);

@@ -74,7 +74,7 @@ impl OwnLog {
 
     /// Whether the entry with this op can be rewritten from memory. The store cannot replace skipped entries, even
     /// after they have been read.
-    pub(super) fn can_store_again(&self, op: u64) -> bool {
+    pub(super) fn can_rewrite(&self, op: u64) -> bool {
         op > self.entries.base().op && self.skipped.as_ref().is_none_or(|skipped| op > skipped.last_op())
     }
 

@@ -39,12 +39,12 @@ pub(super) struct Pace {
     /// Number of failed attempts since a primary last began to serve.
     failures: u32,
     /// Last failed attempt, until the shell takes it.
-    unreported: Option<Setback>,
+    unreported: Option<FailureCause>,
 }
 
 /// Why an attempt failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum Setback {
+pub(crate) enum FailureCause {
     #[error("the members did not store the first view in time")]
     BootstrapOverdue,
     #[error("the proposed view was not decided in time")]
@@ -64,7 +64,7 @@ pub(crate) enum Setback {
 /// A failed attempt, for logging.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct FailedAttempt {
-    pub(crate) setback: Setback,
+    pub(crate) setback: FailureCause,
     /// Number of failed attempts since a primary last began to serve.
     pub(crate) failures: u32,
     /// Timeout for each step of the next attempt, in µs.
@@ -86,24 +86,24 @@ impl Pace {
     }
 
     /// Makes the timeout at least this long until a primary is serving.
-    pub(super) fn allow(&mut self, time: Micros) {
+    pub(super) fn raise_timeout_to(&mut self, time: Micros) {
         self.assumed = self.assumed.max(time);
     }
 
     /// Records a failed attempt, and doubles the timeout, whose minimum is `shortest`.
-    pub(super) fn fail(&mut self, setback: Setback, shortest: Micros) {
-        self.allow(2 * self.timeout(shortest));
-        self.note(setback);
+    pub(super) fn fail(&mut self, setback: FailureCause, shortest: Micros) {
+        self.raise_timeout_to(2 * self.timeout(shortest));
+        self.note_failure(setback);
     }
 
     /// Records a failed attempt that a longer timeout would not have saved.
-    pub(super) fn note(&mut self, setback: Setback) {
+    pub(super) fn note_failure(&mut self, setback: FailureCause) {
         self.failures = self.failures.saturating_add(1);
         self.unreported = Some(setback);
     }
 
     /// Records that a primary has started serving. The commit of its barrier has already been measured.
-    pub(super) fn succeed(&mut self) {
+    pub(super) fn note_success(&mut self) {
         self.assumed = 0;
         self.failures = 0;
     }
@@ -185,7 +185,7 @@ impl Backoff {
         shortest << self.doublings
     }
 
-    pub(super) fn on_repeated(&mut self) {
+    pub(super) fn on_retransmitted(&mut self) {
         *self = Backoff { doublings: BACKOFF_MAX_DOUBLINGS.min(self.doublings + 1), is_repeated: true };
     }
 

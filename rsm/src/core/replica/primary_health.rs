@@ -1,6 +1,6 @@
 //! What a primary does on each tick, how it judges its own health, and how it steps down.
 
-use super::pace::Setback;
+use super::pace::FailureCause;
 use super::roles::{Primary, Role};
 use super::{Replica, rule};
 use crate::core::message::Health;
@@ -21,12 +21,12 @@ impl<M: StateMachine> Replica<M> {
         // S15: a primary that cannot commit steps down, so that another member can try. `pace.fail` doubles the
         // timeouts for the next attempt, because the cluster may just be slow.
         if health.quorum_contact_ms * 1000 > timing.step_down {
-            self.pace.fail(Setback::MajoritySilent, timing.suspect);
+            self.pace.fail(FailureCause::MajoritySilent, timing.suspect);
             return self.step_down(now, out);
         }
         let is_disk_stalled = self.records.is_stalled(now, self.stall_timeout());
         if is_disk_stalled || health.stalled_ms * 1000 > timing.stall {
-            self.pace.fail(Setback::Stalled, timing.stall);
+            self.pace.fail(FailureCause::Stalled, timing.stall);
             return self.step_down(now, out);
         }
         let Role::Primary(primary) = &mut self.role else { return };
@@ -42,7 +42,7 @@ impl<M: StateMachine> Replica<M> {
         self.tick_start_of_view(now, out);
         self.retransmit_appends(now, out);
         self.propose_planned_changes(now, out);
-        self.judge_differences(now, out);
+        self.resolve_divergence(now, out);
     }
 
     /// Counts a syncing member's progress as progress for the view, if too few in-sync members are up to commit
@@ -77,14 +77,15 @@ impl<M: StateMachine> Replica<M> {
         let explained = self.stall_timeout() - self.settings.timing.stall;
         let stalled = if waits { now.saturating_sub(primary.moved_at + explained) } else { 0 };
         Health {
-            quorum_contact_ms: self.silence_of_majority(now, primary).saturating_sub(self.pause_allowance()) / 1000,
+            quorum_contact_ms: self.time_since_majority_contact(now, primary).saturating_sub(self.pause_allowance())
+                / 1000,
             stalled_ms: stalled / 1000,
             serving: primary.is_serving,
         }
     }
 
     /// Time since this primary last heard from a majority, in µs.
-    pub(super) fn silence_of_majority(&self, now: Micros, primary: &Primary) -> Micros {
+    pub(super) fn time_since_majority_contact(&self, now: Micros, primary: &Primary) -> Micros {
         let Some(view) = self.view() else { return 0 };
         let me = self.identity.member;
         let timing = self.settings.timing;
@@ -110,7 +111,7 @@ impl<M: StateMachine> Replica<M> {
             self.election.note_failed_start();
         }
 
-        self.give_change_up(out);
+        self.abandon_change(out);
         self.stop_being_primary(out);
         self.role = Role::Retired { successor };
         for member in self.others() {
@@ -123,6 +124,6 @@ impl<M: StateMachine> Replica<M> {
     fn replica_with_best_report(&self, primary: &Primary) -> Option<MemberId> {
         let view = self.view()?;
         let reports = primary.reports.iter().filter(|(member, _)| view.is_in_sync_replica(**member));
-        rule::highest(reports).map(|(member, _)| member)
+        rule::highest_report(reports).map(|(member, _)| member)
     }
 }

@@ -23,7 +23,7 @@ impl Records {
     }
 
     /// Asks for a record to be stored, and returns its number.
-    pub(super) fn ask(&mut self, record: Record, out: &mut Output) -> RecordNumber {
+    pub(super) fn request(&mut self, record: Record, out: &mut Output) -> RecordNumber {
         self.last += 1;
         if let Record::Control(control) | Record::Install { control, .. } = &record {
             self.control = (control.clone(), self.last);
@@ -34,8 +34,8 @@ impl Records {
 
     /// Returns the number of a record that contains `control`. Requests a new record only if the last one differs, so
     /// that repeated messages cause no extra flushes.
-    pub(super) fn ask_for_control(&mut self, control: Control, out: &mut Output) -> RecordNumber {
-        if self.control.0 == control { self.control.1 } else { self.ask(Record::Control(control), out) }
+    pub(super) fn request_control(&mut self, control: Control, out: &mut Output) -> RecordNumber {
+        if self.control.0 == control { self.control.1 } else { self.request(Record::Control(control), out) }
     }
 
     pub(super) fn durable(&self) -> RecordNumber {

@@ -44,13 +44,13 @@ pub(super) fn chosen_log(
         return None;
     }
     let is_replica = |member: MemberId| view.slot(member).is_some_and(|slot| slot.kind == Kind::Replica);
-    let (best, last) = highest(reports.iter())?;
+    let (best, last) = highest_report(reports.iter())?;
     if is_replica(best) {
         return Some((best, last));
     }
     // S13: the witness may have dropped entries that the new primary lacks. The best replica has them, so its log is
     // fetched first, and the choice is then made again.
-    let best_replica = highest(reports.iter().filter(|(member, _)| is_replica(**member)));
+    let best_replica = highest_report(reports.iter().filter(|(member, _)| is_replica(**member)));
     if let Some((replica, replica_last)) = best_replica
         && replica_last > own
     {
@@ -60,7 +60,7 @@ pub(super) fn chosen_log(
 }
 
 /// The report with the highest viewstamp.
-pub(super) fn highest<'a>(
+pub(super) fn highest_report<'a>(
     reports: impl Iterator<Item = (&'a MemberId, &'a Viewstamp)>,
 ) -> Option<(MemberId, Viewstamp)> {
     reports.max_by_key(|(_, last)| **last).map(|(member, last)| (*member, *last))
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn s13_a_replica_that_is_ahead_of_the_new_primary_comes_before_a_witness() {
+    fn s13_a_replica_that_is_ahead_of_the_new_primary_is_preferred_to_a_witness() {
         let mixed = view(&[(Replica, InSync), (Replica, InSync), (Witness, InSync)]);
         let reports = BTreeMap::from([(MemberId(1), at(5)), (MemberId(2), at(7)), (MemberId(3), at(9))]);
         assert_eq!(chosen_log(&mixed, &reports, at(5)), Some((MemberId(2), at(7))));

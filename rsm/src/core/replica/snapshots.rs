@@ -31,12 +31,12 @@
 use std::sync::Arc;
 
 use super::{OwnLog, Replica};
-use crate::core::limits::{RELEASED_MAX_COMMANDS, SHED_MAX_BYTES, SNAPSHOT_PART_BYTES};
+use crate::core::limits::{RELEASED_MAX_COMMANDS, SNAPSHOT_FREE_MAX_BYTES, SNAPSHOT_PART_BYTES};
 use crate::{Micros, Output, Record, RecordNumber, SnapshotImage, SnapshotPart, StateMachine, Viewstamp};
 
 /// Between snapshots, the log grows by at most its capacity divided by this number, so two such intervals plus the
 /// growth during a snapshot fit in half of the capacity.
-const INTERVAL_SHARE: usize = 6;
+const INTERVAL_DIVISOR: usize = 6;
 
 /// After this many stall times without a request, a lent snapshot is dropped if there is a newer
 /// one.
@@ -47,7 +47,7 @@ const NO_ROOM_PAUSE: Micros = 10_000_000;
 
 /// A snapshot of this member's state that is not durable yet.
 #[derive(Clone, Debug)]
-enum UnderWay {
+enum PendingSnapshot {
     /// Parts are being produced.
     Making {
         /// The parts so far.
@@ -64,11 +64,11 @@ enum UnderWay {
     },
 }
 
-impl UnderWay {
+impl PendingSnapshot {
     fn viewstamp(&self) -> Viewstamp {
         match self {
-            UnderWay::Making { image, .. } => image.viewstamp,
-            UnderWay::Storing { image, .. } => image.viewstamp,
+            PendingSnapshot::Making { image, .. } => image.viewstamp,
+            PendingSnapshot::Storing { image, .. } => image.viewstamp,
         }
     }
 }
@@ -79,7 +79,7 @@ pub(super) struct Snapshots {
     /// The newest durable snapshot.
     newest: Option<Arc<SnapshotImage>>,
     /// The next snapshot of this member's state.
-    under_way: Option<UnderWay>,
+    under_way: Option<PendingSnapshot>,
     /// The last entry that a requested snapshot must include.
     wanted: Viewstamp,
     /// Since when the medium has had no room for a snapshot.
@@ -140,14 +140,14 @@ impl Snapshots {
         self.is_part_due = true;
         self.no_room_since.take_if(|since| now >= *since + NO_ROOM_PAUSE);
         if let Some((image, _)) = self.lent.take_if(|(_, asked_at)| now > *asked_at + LENT_TIMEOUT * stall) {
-            self.shed_when_free(Some(image));
+            self.free_when_unused(Some(image));
         }
     }
 
     /// Registers a complete snapshot. Once this record is durable, it becomes the newest one and the log is released up
     /// to `release`.
     pub(super) fn store(&mut self, image: Arc<SnapshotImage>, release: u64, record_number: RecordNumber) {
-        self.under_way = Some(UnderWay::Storing { image, release, record_number });
+        self.under_way = Some(PendingSnapshot::Storing { image, release, record_number });
     }
 
     /// The snapshot of this entry, if it is the newest one or the lent one.
@@ -159,7 +159,7 @@ impl Snapshots {
     /// Keeps the snapshot available for the member that is fetching it.
     pub(super) fn lend(&mut self, now: Micros, image: Arc<SnapshotImage>) {
         let before = self.lent.replace((image, now)).map(|(image, _)| image);
-        self.shed_when_free(before);
+        self.free_when_unused(before);
     }
 
     /// Makes another member's snapshot the newest one, dropping this member's own if one is under way.
@@ -171,11 +171,11 @@ impl Snapshots {
 
     fn replace(&mut self, image: Arc<SnapshotImage>) {
         let before = self.newest.replace(image);
-        self.shed_when_free(before);
+        self.free_when_unused(before);
     }
 
     /// Lets go of an image. Its memory is freed in steps if nothing else uses it.
-    fn shed_when_free(&mut self, image: Option<Arc<SnapshotImage>>) {
+    fn free_when_unused(&mut self, image: Option<Arc<SnapshotImage>>) {
         if let Some(image) = image.and_then(Arc::into_inner) {
             self.shedding = Some(image);
         }
@@ -183,15 +183,15 @@ impl Snapshots {
 
     fn shed(&mut self) {
         if let Some(image) = &mut self.shedding {
-            image.shed(SHED_MAX_BYTES);
+            image.shed(SNAPSHOT_FREE_MAX_BYTES);
             self.shedding.take_if(|image| image.size_bytes() == 0);
         }
     }
 
     /// Switches to the new snapshot and releases the log, if the record for that is durable.
     pub(super) fn on_durable(&mut self, number: RecordNumber, log: &mut OwnLog) {
-        let is_durable = |under_way: &mut UnderWay| matches!(under_way, UnderWay::Storing { record_number, .. } if *record_number <= number);
-        if let Some(UnderWay::Storing { image, release, .. }) = self.under_way.take_if(is_durable) {
+        let is_durable = |under_way: &mut PendingSnapshot| matches!(under_way, PendingSnapshot::Storing { record_number, .. } if *record_number <= number);
+        if let Some(PendingSnapshot::Storing { image, release, .. }) = self.under_way.take_if(is_durable) {
             self.replace(image);
             log.release(release);
         }
@@ -202,7 +202,7 @@ impl Snapshots {
     pub(super) fn forget_time(&mut self, by: RecordNumber) {
         self.lent = None;
         self.shedding = None;
-        if let Some(UnderWay::Making { record_number, .. } | UnderWay::Storing { record_number, .. }) =
+        if let Some(PendingSnapshot::Making { record_number, .. } | PendingSnapshot::Storing { record_number, .. }) =
             &mut self.under_way
         {
             *record_number = record_number.saturating_sub(by);
@@ -212,14 +212,16 @@ impl Snapshots {
 
 impl<M: StateMachine> Replica<M> {
     /// Performs the next step of taking a snapshot and of freeing memory.
-    pub(super) fn tend_snapshot(&mut self, out: &mut Output) {
+    pub(super) fn step_snapshot(&mut self, out: &mut Output) {
         self.log.drop_released(RELEASED_MAX_COMMANDS);
         self.snapshots.shed();
         let is_turn = std::mem::take(&mut self.snapshots.is_part_due);
         match &self.snapshots.under_way {
             None if self.is_snapshot_due() => self.begin_snapshot(out),
             None => self.make_room(out),
-            Some(UnderWay::Making { record_number, .. }) if is_turn && self.records.is_durable(*record_number) => {
+            Some(PendingSnapshot::Making { record_number, .. })
+                if is_turn && self.records.is_durable(*record_number) =>
+            {
                 let part = self.state.machine_mut().next_snapshot_part(SNAPSHOT_PART_BYTES);
                 self.take_part(part, out);
             }
@@ -262,7 +264,7 @@ impl<M: StateMachine> Replica<M> {
         // A marker stands for a state of unknown size, so the log is kept for as long as possible.
         let size = if self.state.is_external() { usize::MAX } else { size };
         let interval =
-            size.max(self.settings.snapshot_every_bytes).min(self.settings.log_capacity_bytes / INTERVAL_SHARE);
+            size.max(self.settings.snapshot_every_bytes).min(self.settings.log_capacity_bytes / INTERVAL_DIVISOR);
 
         let is_possible = !self.is_witness() && !self.snapshots.lacks_room() && self.state.executed() > covered;
         let is_needed = self.is_log_half_full() || *grown_bytes >= interval || covered < *wanted;
@@ -271,7 +273,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Requests a snapshot of everything executed so far, and returns the entry that it must at least include. Returns
     /// `None` on a witness, or if nothing has been executed.
-    pub fn want_snapshot(&mut self) -> Option<Viewstamp> {
+    pub fn request_snapshot(&mut self) -> Option<Viewstamp> {
         let executed = self.state.executed();
         if self.is_witness() || executed == Viewstamp::default() {
             return None;
@@ -293,7 +295,7 @@ impl<M: StateMachine> Replica<M> {
     fn begin_snapshot(&mut self, out: &mut Output) {
         self.snapshots.grown_bytes = 0;
         let image = SnapshotImage::new(self.state.executed());
-        self.snapshots.under_way = Some(UnderWay::Making { image, record_number: 0 });
+        self.snapshots.under_way = Some(PendingSnapshot::Making { image, record_number: 0 });
         let part = self.state.machine_mut().begin_snapshot(SNAPSHOT_PART_BYTES);
         self.take_part(part, out);
     }
@@ -304,13 +306,13 @@ impl<M: StateMachine> Replica<M> {
         if part.bytes.is_empty() && !part.is_last {
             return; // An external state is not durable yet.
         }
-        let Some(UnderWay::Making { mut image, .. }) = self.snapshots.under_way.take() else { return };
+        let Some(PendingSnapshot::Making { mut image, .. }) = self.snapshots.under_way.take() else { return };
         let SnapshotPart { bytes, is_last } = part;
         let (offset, bytes) = image.push(bytes);
         let viewstamp = image.viewstamp;
         if !is_last {
             let record_number = self.persist(Record::SnapshotPart { viewstamp, offset, bytes }, out);
-            self.snapshots.under_way = Some(UnderWay::Making { image, record_number });
+            self.snapshots.under_way = Some(PendingSnapshot::Making { image, record_number });
             return;
         }
 

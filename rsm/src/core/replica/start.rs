@@ -25,7 +25,7 @@ use crate::core::log::Log;
 use crate::{Bootstrap, Entry, Identity, Kind, Micros, Settings, StateMachine, StoredState, View, Viewstamp};
 
 /// The advice for a data directory whose contents are inconsistent.
-const START_EMPTY: &str =
+const START_EMPTY_ADVICE: &str =
     "if the rest of the cluster is available, move the directory away and start the member with an empty one";
 
 impl<M: StateMachine> Replica<M> {
@@ -56,7 +56,7 @@ impl<M: StateMachine> Replica<M> {
             if kind == Kind::Replica {
                 machine
                     .restore(&image.joined())
-                    .map_err(|problem| format!("the snapshot is unusable ({problem}); {START_EMPTY}"))?;
+                    .map_err(|problem| format!("the snapshot is unusable ({problem}); {START_EMPTY_ADVICE}"))?;
             }
             executed = image.viewstamp;
         }
@@ -88,13 +88,13 @@ impl<M: StateMachine> Replica<M> {
             records,
             settings,
         };
-        replica.take_up_role(now);
+        replica.choose_initial_role(now);
         replica.debug_assert_first_role();
         Ok(replica)
     }
 
     /// Chooses the role from the last decided view in the store.
-    pub(super) fn take_up_role(&mut self, now: Micros) {
+    pub(super) fn choose_initial_role(&mut self, now: Micros) {
         let Some(view) = self.view().cloned() else {
             self.role = Role::Bootstrapping(Bootstrapper::default());
             return;
@@ -123,7 +123,7 @@ impl<M: StateMachine> Replica<M> {
 /// Rejects a store from a cluster with a different name (S10). Clusters with the same name have different ids, which
 /// members compare when they connect. The configured member list is not compared, because the view may be newer.
 fn refuse_another_cluster(configured: &Bootstrap, view: &View) -> Result<(), String> {
-    if !view.cluster.may_be_named(&configured.name) {
+    if !view.cluster.matches_name(&configured.name) {
         return Err(format!(
             "the data directory belongs to a different cluster, not '{}'; check the cluster name and --data-dir",
             configured.name
@@ -152,14 +152,14 @@ fn recovered_log(entries: Vec<Entry>, executed: Viewstamp) -> Result<Log, String
     if log.base().op > executed.op {
         return Err(format!(
             "the log starts after position {}, but the snapshot ends at position {}, so the entries in between are \
-             missing; {START_EMPTY}",
+             missing; {START_EMPTY_ADVICE}",
             log.base().op,
             executed.op
         ));
     }
     for entry in entries {
         if !entry.is_sound() || entry.previous != log.last() {
-            return Err(format!("the log has a gap or a damaged entry at {}; {START_EMPTY}", entry.viewstamp));
+            return Err(format!("the log has a gap or a damaged entry at {}; {START_EMPTY_ADVICE}", entry.viewstamp));
         }
         log.append(Arc::new(entry));
     }
@@ -167,7 +167,7 @@ fn recovered_log(entries: Vec<Entry>, executed: Viewstamp) -> Result<Log, String
         return Ok(Log::starting_after(executed));
     }
     if !log.contains(executed) {
-        return Err(format!("the log does not contain the snapshot's last entry {executed}; {START_EMPTY}"));
+        return Err(format!("the log does not contain the snapshot's last entry {executed}; {START_EMPTY_ADVICE}"));
     }
     Ok(log)
 }

@@ -77,7 +77,7 @@ impl<M: StateMachine> Replica<M> {
     /// What the member is waiting for, in one line, or `None` while it is working normally.
     fn waits_for(&self) -> Option<String> {
         match &self.role {
-            Role::Bootstrapping(bootstrap) => Some(self.bootstrap_waits_for(bootstrap)),
+            Role::Bootstrapping(bootstrap) => Some(self.bootstrap_wait_reason(bootstrap)),
             Role::Outsider { refused, .. } => Some(match refused {
                 Some(reason) => format!("waiting to join: {reason}"),
                 None => {

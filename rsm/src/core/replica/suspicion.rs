@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 
 use super::Replica;
 use super::election::{Candidacy, PreVote};
-use super::pace::Setback;
+use super::pace::FailureCause;
 use super::roles::Role;
 use crate::core::message::Health;
 use crate::{
@@ -47,13 +47,13 @@ const PROPOSAL_STEPS: u64 = 2;
 /// answered.
 const NEWCOMER_TIMEOUT: u64 = 3;
 /// Number of rank delays without a prevote request after which an earlier candidate counts as gone.
-const EARLIER_TIMEOUT: u64 = 2;
+const EARLIER_CANDIDATE_TIMEOUT: u64 = 2;
 /// After n failed attempts a candidate waits up to 2^n rank delays longer, with n up to this limit.
 const BACKOFF_MAX_DOUBLINGS: u32 = 5;
 
 /// Whether a retired primary that is still waiting for answers resends its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Ask {
+enum Resend {
     Again,
     NotYet,
 }
@@ -104,7 +104,7 @@ impl<M: StateMachine> Replica<M> {
         }
         let Role::Backup(backup) = &mut self.role else { return };
         if health.serving && !backup.has_heard_serving() {
-            self.pace.succeed();
+            self.pace.note_success();
         }
         backup.health = Some(health);
         self.hear_primary(now);
@@ -206,7 +206,7 @@ impl<M: StateMachine> Replica<M> {
         let is_time_to_ask = candidacy.asked_at.is_none_or(|at| now >= at + timing.rank_delay);
         if let Role::Retired { successor } = self.role {
             // This member is the primary being replaced, so it needs no prevotes (S15).
-            let ask = if is_time_to_ask { Ask::Again } else { Ask::NotYet };
+            let ask = if is_time_to_ask { Resend::Again } else { Resend::NotYet };
             return self.propose_successor(now, successor, ask, out);
         }
         if is_time_to_ask {
@@ -223,11 +223,13 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Whether an earlier candidate is about to propose, in which case a ballot from this member would interrupt it.
-    fn waits_for_earlier(&self, now: Micros) -> bool {
+    fn waits_for_earlier_candidate(&self, now: Micros) -> bool {
         let timing = self.settings.timing;
         let election = &self.election;
         // The earlier one flushes its vote between its last request and its proposal.
-        election.earlier_asked_at.is_some_and(|at| now < at + self.pace.timeout(EARLIER_TIMEOUT * timing.rank_delay))
+        election
+            .earlier_asked_at
+            .is_some_and(|at| now < at + self.pace.timeout(EARLIER_CANDIDATE_TIMEOUT * timing.rank_delay))
             && election.candidacy.as_ref().is_some_and(|own| own.failures == 0 && now < own.not_before + timing.suspect)
     }
 
@@ -236,7 +238,7 @@ impl<M: StateMachine> Replica<M> {
     /// Otherwise it is not, because the next view could not start without the syncing members.
     ///
     /// The next primary is `successor`, or else this member.
-    fn propose_successor(&mut self, now: Micros, successor: Option<MemberId>, ask: Ask, out: &mut Output) {
+    fn propose_successor(&mut self, now: Micros, successor: Option<MemberId>, ask: Resend, out: &mut Output) {
         let newcomer_timeout = NEWCOMER_TIMEOUT * self.settings.timing.rank_delay;
         let (Some(view), Some(candidacy)) = (self.view().cloned(), &mut self.election.candidacy) else { return };
         let me = self.identity.member;
@@ -259,7 +261,7 @@ impl<M: StateMachine> Replica<M> {
             let promoted = ready_newcomers(&view, &candidacy.answers);
             // The `promoted` members become in sync. The empty list means that no member gets a new store.
             self.propose(now, successor.unwrap_or(me), &promoted, &[], out);
-        } else if ask == Ask::Again {
+        } else if ask == Resend::Again {
             // The answer to a prevote request also says whether a syncing member has caught up.
             candidacy.asked_at = Some(now);
             for member in self.others() {
@@ -275,7 +277,7 @@ impl<M: StateMachine> Replica<M> {
         let timing = self.settings.timing;
         let me = self.identity.member;
         let rank = self.view().map_or(0, |view| {
-            view.candidates().filter(|member| view.succession(*member) < view.succession(me)).count() as u64
+            view.candidates().filter(|member| view.succession_key(*member) < view.succession_key(me)).count() as u64
         });
         let rank = if matches!(self.role, Role::Retired { .. }) { 0 } else { rank };
         let backoff = if failures == 0 { 0 } else { timing.rank_delay << failures.min(BACKOFF_MAX_DOUBLINGS) };
@@ -298,7 +300,7 @@ impl<M: StateMachine> Replica<M> {
     }
 
     pub(super) fn on_pre_vote(&mut self, now: Micros, from: MemberId, out: &mut Output) {
-        if self.view().is_some_and(|view| view.succession(from) < view.succession(self.identity.member)) {
+        if self.view().is_some_and(|view| view.succession_key(from) < view.succession_key(self.identity.member)) {
             self.election.earlier_asked_at = Some(now);
         }
         let PreVote { yes, last, log_start, ready } = self.own_answer(now);
@@ -322,12 +324,12 @@ impl<M: StateMachine> Replica<M> {
         if let Role::Retired { successor } = self.role {
             // A retired primary needs no agreement, but may have been waiting for this answer. Only `tick_candidacy`
             // resends the request.
-            return self.propose_successor(now, successor, Ask::NotYet, out);
+            return self.propose_successor(now, successor, Resend::NotYet, out);
         }
 
         let answers = candidacy.answers.clone();
         let agreeing = view.voters().filter(|slot| answers.get(&slot.member).is_some_and(|answer| answer.yes));
-        if agreeing.count() < view.majority() || self.waits_for_earlier(now) {
+        if agreeing.count() < view.majority() || self.waits_for_earlier_candidate(now) {
             return;
         }
         let promoted = ready_newcomers(&view, &answers);
@@ -363,7 +365,7 @@ impl<M: StateMachine> Replica<M> {
             // needed.
             let retry_at = *candidacy.retry_at.get_or_insert(now + backoff);
             if now >= retry_at && !yields_to_rival {
-                self.pace.fail(Setback::ProposalRefused, elapsed_per_step);
+                self.pace.fail(FailureCause::ProposalRefused, elapsed_per_step);
                 self.abandon_proposal(now);
             }
         } else if is_overdue {
@@ -379,12 +381,12 @@ impl<M: StateMachine> Replica<M> {
     fn on_proposal_overdue(&mut self, now: Micros, proposed_at: Micros, elapsed_per_step: Micros) {
         if self.has_heard_majority(proposed_at) {
             // The voters are up but slow, so the next attempt gets twice the time.
-            self.pace.fail(Setback::ProposalOverdue, elapsed_per_step);
+            self.pace.fail(FailureCause::ProposalOverdue, elapsed_per_step);
             return self.abandon_proposal(now);
         }
 
         // A longer timeout does not help while the majority is silent.
-        self.pace.note(Setback::ProposalUnanswered);
+        self.pace.note_failure(FailureCause::ProposalUnanswered);
         if !matches!(self.role, Role::Retired { .. }) {
             return self.abandon_proposal(now);
         }

@@ -146,7 +146,7 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         if self.log.contains(after) {
-            let entries = self.log.after(after, self.within_room(MESSAGE_MAX_BYTES));
+            let entries = self.log.after(after, self.cap_to_log_size(MESSAGE_MAX_BYTES));
             return self.send(
                 from,
                 Message::Entries { view, previous: after, entries, commit: self.log.commit() },
@@ -198,7 +198,7 @@ impl<M: StateMachine> Replica<M> {
         // A full log takes only some entries. `None` means that they are invalid, or contradict an executed entry.
         let Some(reached) = self.take_entries(previous, &entries, out) else { return };
         // This log is known to match the sender's only up to `reached`, so `commit` applies no further.
-        self.learn(commit.min(reached), out);
+        self.execute_committed(commit.min(reached), out);
 
         // The fetched log need not be the final one, because a witness may have reported a higher viewstamp (S13).
         if reached >= target {

@@ -29,7 +29,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use super::pace::Setback;
+use super::pace::FailureCause;
 use super::roles::{Backup, Primary, Role};
 use super::{Identity, Replica};
 use crate::core::limits::ADDRESS_MAX_BYTES;
@@ -37,7 +37,7 @@ use crate::{Kind, MemberId, Message, Micros, Output, Slot, SlotState, StateMachi
 
 /// A member is keeping up with the primary if it was heard from within a tick, and at most this many entries are
 /// unacknowledged.
-const HAND_OVER_LAG_ENTRIES: usize = 2;
+const HANDOVER_LAG_ENTRIES: usize = 2;
 /// A listed store that was heard from within this many suspect times is alive, so another store for the same member is
 /// rejected.
 const ALIVE_WITHIN: u64 = 4;
@@ -112,7 +112,7 @@ impl<M: StateMachine> Replica<M> {
 
         // A removed member stops only when enough others know the view that removes it.
         if let Some(number) = reported_view {
-            self.note_aware(from, number, out);
+            self.note_view_known_by(from, number, out);
         }
     }
 
@@ -133,7 +133,7 @@ impl<M: StateMachine> Replica<M> {
                 let is_reachable = changed <= value.number.abs_diff(own.number);
                 own.cluster == value.cluster && is_reachable
             }
-            None => value.cluster.may_be_named(&self.settings.founding.name),
+            None => value.cluster.matches_name(&self.settings.founding.name),
         };
         let was_member = self.view().is_some_and(|own| own.lists(from.member, from.incarnation));
         let is_member = value.lists(from.member, from.incarnation);
@@ -158,7 +158,7 @@ impl<M: StateMachine> Replica<M> {
 
     /// Enters the last decided view, which the last control record contains.
     pub(super) fn enter_last_view(&mut self, now: Micros, was_listed_in: Option<u64>, out: &mut Output) {
-        self.learn_from_view_change(now);
+        self.adapt_timeouts_to_view_change(now);
         self.settle_change(was_listed_in.unwrap_or(0), out);
         self.stop_being_primary(out);
         self.log.begin_view(self.state.executed());
@@ -187,19 +187,19 @@ impl<M: StateMachine> Replica<M> {
     }
 
     /// Adapts the timeouts to the outgoing view, and to how long the decision took.
-    fn learn_from_view_change(&mut self, now: Micros) {
+    fn adapt_timeouts_to_view_change(&mut self, now: Micros) {
         let has_failed = match &self.role {
             Role::Primary(primary) => !primary.is_serving,
             Role::Backup(backup) => (backup.silent || backup.stepped_down) && !backup.has_heard_serving(),
             _ => false,
         };
         if has_failed {
-            self.pace.fail(Setback::ViewNotStarted, self.settings.timing.suspect);
+            self.pace.fail(FailureCause::ViewNotStarted, self.settings.timing.suspect);
         }
         if let Some(proposed_at) = self.election.proposed_at() {
             // The timeout covers two steps, even if round 0 needed only one.
             let factor = if self.election.is_in_round_zero() { 2 } else { 1 };
-            self.pace.allow(factor * now.saturating_sub(proposed_at));
+            self.pace.raise_timeout_to(factor * now.saturating_sub(proposed_at));
         }
         self.pace.commits.cancel();
     }
@@ -369,12 +369,12 @@ impl<M: StateMachine> Replica<M> {
     /// Whether this member has proposed `member` as the primary of the next view. Such a proposal may
     /// be decided even after it was abandoned (S11).
     pub(crate) fn has_proposed_as_primary(&self, member: MemberId) -> bool {
-        self.election.has_named(member)
+        self.election.has_nominated(member)
     }
 
     /// Proposes the next view with another primary, if this member is primary and finds a successor.
     pub(super) fn on_hand_over(&mut self, now: Micros, to: Option<MemberId>, out: &mut Output) {
-        if self.election.hands_over() {
+        if self.election.is_handing_over() {
             return; // A second proposal would only compete with the first.
         }
         if let Some(successor) = self.choose_successor(now, to) {
@@ -402,13 +402,13 @@ impl<M: StateMachine> Replica<M> {
             // A member that is keeping up counts as having the whole log, so that entries in flight do not affect the
             // choice.
             let unacknowledged = self.log.count_after(progress.acked.op);
-            let keeps_up = unacknowledged <= HAND_OVER_LAG_ENTRIES && progress.was_heard(now, timing.tick);
+            let keeps_up = unacknowledged <= HANDOVER_LAG_ENTRIES && progress.was_heard(now, timing.tick);
             let log_end = if keeps_up { self.log.last() } else { progress.acked };
             candidates.push((slot.member, log_end));
         }
 
         let (best, _) =
-            candidates.into_iter().min_by_key(|&(member, log_end)| (Reverse(log_end), view.succession(member)))?;
+            candidates.into_iter().min_by_key(|&(member, log_end)| (Reverse(log_end), view.succession_key(member)))?;
         Some(best)
     }
 }

@@ -29,7 +29,7 @@ use super::{Replica, rule};
 use crate::{Kind, MemberId, Message, Micros, Output, Record, SnapshotImage, StateMachine, Viewstamp};
 
 /// Number of retransmit intervals between a witness's snapshot requests.
-const WANT_TIMEOUT: u64 = 5;
+const SNAPSHOT_REQUEST_INTERVAL: u64 = 5;
 
 impl<M: StateMachine> Replica<M> {
     pub(super) fn is_witness(&self) -> bool {
@@ -93,7 +93,7 @@ impl<M: StateMachine> Replica<M> {
     /// Asks the primary for a snapshot if the log is more than half full and nothing may be
     /// dropped.
     pub(super) fn tick_witness(&mut self, now: Micros, out: &mut Output) {
-        let timeout = WANT_TIMEOUT * self.settings.timing.retransmit;
+        let timeout = SNAPSHOT_REQUEST_INTERVAL * self.settings.timing.retransmit;
         let is_room_coming = self.is_fetching_snapshot() || self.snapshots.is_under_way();
         if !self.is_witness() || !self.is_log_half_full() || is_room_coming || now < self.snapshot_asked_at + timeout {
             return;
@@ -114,7 +114,7 @@ impl<M: StateMachine> Replica<M> {
             return;
         }
         if self.snapshots.covered().op <= above {
-            self.want_snapshot(); // The witness asks again.
+            self.request_snapshot(); // The witness asks again.
             return;
         }
         self.offer_snapshot(now, from, out);

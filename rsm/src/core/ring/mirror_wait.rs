@@ -37,7 +37,7 @@ impl MirrorWait {
     }
 
     /// Counts the time that the member spent asking its mirror before the wait began.
-    pub(crate) fn count_earlier(&mut self, waited: Micros) {
+    pub(crate) fn add_time_waited(&mut self, waited: Micros) {
         self.deadline = self.deadline.saturating_sub(waited);
     }
 

@@ -75,7 +75,7 @@ const LAG_MAX_OPS: u64 = 4096;
 /// A mirror that keeps other members waiting is removed from the ring after this many suspect times.
 const WAIT_TIMEOUT: u64 = 2;
 /// Number of suspect times for which a removed member cannot rejoin the ring.
-const REMOVED_FOR: u64 = 4;
+const REJOIN_DELAY: u64 = 4;
 
 /// The memory that a log is in. The number is random and chosen when the memory is formatted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -224,14 +224,14 @@ impl RingMember {
         let RingMessage { ring, memory, stored } = message;
         let eligible: Vec<_> = self.eligible.keys().copied().collect();
         if ring.is_newer_than(&self.ring) {
-            if ring.is_of(self.primary, &eligible) {
+            if ring.is_valid_for(self.primary, &eligible) {
                 self.install(now, ring, out);
             }
         } else if self.ring.is_newer_than(&ring) {
             self.send_to(from, out);
         }
         if self.ring.before(self.me.member) == Some(from) {
-            self.take_stored(now, Mirror { member: from, memory }, stored, out);
+            self.on_mirror_report(now, Mirror { member: from, memory }, stored, out);
         }
         self.admit(now, from, stored, out);
     }
@@ -243,7 +243,7 @@ impl RingMember {
         }
         let began = stored.view == self.ring.view && self.stored.view != stored.view;
         self.stored = stored;
-        self.note_promised();
+        self.note_acknowledgeable();
         self.note_waiting(now);
         if began {
             // This is the log's first entry in this view. The others can now add this member to the ring, and it waits
@@ -291,7 +291,7 @@ impl RingMember {
 
     /// Raises the bound after a report from the mirror, and updates the record if the mirror is new. See points 1 and 3
     /// in the module documentation.
-    fn take_stored(&mut self, now: Micros, from: Mirror, stored: Viewstamp, out: &mut RingOutput) {
+    fn on_mirror_report(&mut self, now: Micros, from: Mirror, stored: Viewstamp, out: &mut RingOutput) {
         if stored.view != self.ring.view {
             return;
         }
@@ -306,7 +306,7 @@ impl RingMember {
         if stored > self.bound {
             self.bound = stored;
             out.bound = Some(Some(stored));
-            self.note_promised();
+            self.note_acknowledgeable();
             self.waits_since = None;
             self.note_waiting(now);
         }
@@ -317,13 +317,13 @@ impl RingMember {
         if self.mirror.take().is_some() {
             out.guard = Some(None);
             out.bound = Some(None);
-            self.note_promised();
+            self.note_acknowledgeable();
             self.waits_since = None;
         }
     }
 
     /// Notes what the replica may acknowledge in its next step.
-    fn note_promised(&mut self) {
+    fn note_acknowledgeable(&mut self) {
         let may = if self.mirror.is_some() { self.stored.min(self.bound) } else { self.stored };
         self.promised = self.promised.max(may);
     }
@@ -349,7 +349,7 @@ impl RingMember {
         if member == self.primary || !self.ring.contains(member) {
             return;
         }
-        self.removed.insert(member, now + REMOVED_FOR * self.timing.suspect);
+        self.removed.insert(member, now + REJOIN_DELAY * self.timing.suspect);
         self.waits_since = self.waits_since.map(|_| now); // The next mirror gets its own time.
         self.install(now, self.ring.without(member, self.me.member), out);
     }

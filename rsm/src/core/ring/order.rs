@@ -33,7 +33,7 @@ impl Ring {
     }
 
     /// Whether the ring is valid in a view with this primary and these possible mirrors.
-    pub(super) fn is_of(&self, primary: MemberId, eligible: &[MemberId]) -> bool {
+    pub(super) fn is_valid_for(&self, primary: MemberId, eligible: &[MemberId]) -> bool {
         self.members.is_sorted_by(|a, b| a < b)
             && self.members.contains(&primary)
             && self.members.iter().all(|member| eligible.contains(member))
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mirror_is_the_ring_member_before() {
+    fn a_members_mirror_is_its_predecessor_in_the_ring() {
         let ring = ring(1, 0, 1, &[1, 3, 4]);
         let before = [1, 2, 3, 4, 5].map(|member| ring.before(MemberId(member)).map(|before| before.0));
         assert_eq!(before, [Some(4), Some(1), Some(1), Some(3), Some(4)]);
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_two_rings_is_newer() {
+    fn of_two_different_rings_exactly_one_is_newer() {
         let rings = [
             ring(1, 7, 1, &[1, 2]),
             ring(2, 0, 3, &[1]),
@@ -117,9 +117,9 @@ mod tests {
     #[test]
     fn a_ring_needs_the_primary_and_only_members_of_the_view() {
         let eligible = [MemberId(1), MemberId(2), MemberId(3)];
-        assert!(ring(1, 0, 1, &[1, 3]).is_of(MemberId(1), &eligible));
+        assert!(ring(1, 0, 1, &[1, 3]).is_valid_for(MemberId(1), &eligible));
         for members in [&[2, 3][..], &[1, 4], &[3, 1], &[1, 1], &[]] {
-            assert!(!ring(1, 0, 1, members).is_of(MemberId(1), &eligible), "{members:?}");
+            assert!(!ring(1, 0, 1, members).is_valid_for(MemberId(1), &eligible), "{members:?}");
         }
     }
 }

@@ -22,7 +22,7 @@ use crate::shell::handle::Handle;
 use crate::shell::inbox::Request;
 use crate::shell::net::link::{LinkContext, MemberService};
 use crate::shell::net::outbox::MESSAGES_FOLLOW;
-use crate::shell::storage::mirror_copy::{CopyAnswer, CopyRequest, Lent};
+use crate::shell::storage::mirror_copy::{CopyAnswer, CopyRequest, OutgoingCopy};
 use crate::{ClusterId, Identity, Incarnation, MemberId, View};
 
 /// Maximum number of unanswered calls per connection. Any more are rejected.
@@ -63,7 +63,7 @@ impl Incoming {
     }
 
     /// Number of connections that were closed because of invalid messages.
-    pub(crate) fn broken(&self) -> u64 {
+    pub(crate) fn protocol_error_count(&self) -> u64 {
         self.broken.load(Ordering::Relaxed)
     }
 
@@ -132,9 +132,9 @@ impl Incoming {
         let from = Identity { member: MemberId(hello.sender), incarnation: Incarnation(hello.secret) };
         let cluster = self.context.cluster.lock().0;
         connection.welcome(&Welcome::Accepted { cluster, member: self.context.identity().member.0 }).await?;
-        let number = self.enter(from);
+        let number = self.register(from);
         let result = self.deliver_all(connection, from).await;
-        let was_newest = self.leave(from, number) && from.incarnation != Incarnation::NONE;
+        let was_newest = self.unregister(from, number) && from.incarnation != Incarnation::NONE;
         match &result {
             Err(_) => drop(self.broken.fetch_add(1, Ordering::Relaxed)),
             // If the member has a newer connection, it means nothing that this one closed.
@@ -173,7 +173,7 @@ impl Incoming {
                     self.context.deliver(cluster, from, message);
                 }
                 Err(error) if is_gone(&error) => return Ok(()),
-                Err(error) => return Err(garbage(from.member, &error)),
+                Err(error) => return Err(invalid_message_error(from.member, &error)),
             }
         }
         Ok(())
@@ -186,21 +186,21 @@ impl Incoming {
         let channel = BaseChannel::new(config, transport).max_concurrent_requests(CALLS_MAX);
         let mut requests = Box::pin(channel.requests());
         // A member that has lost its memory fetches a copy of this log in several calls, which share this value.
-        let lent = Lent::default();
+        let lent = OutgoingCopy::default();
 
         while let Some(request) = requests.next().await {
             let request = match request {
                 Ok(_) if self.is_outdated(from) => break,
                 Ok(request) => request,
                 Err(error) if is_gone(cause(&error)) => return Ok(()),
-                Err(error) => return Err(garbage(from.member, &error)),
+                Err(error) => return Err(invalid_message_error(from.member, &error)),
             };
             request.execute(Calls { context: &self.context, from, lent: &lent }.serve()).await;
         }
         Ok(())
     }
 
-    fn enter(&self, from: Identity) -> u64 {
+    fn register(&self, from: Identity) -> u64 {
         self.context.peers.wake(from.member);
         let mut newest = self.newest.lock();
         let number = self.count.fetch_add(1, Ordering::Relaxed);
@@ -209,7 +209,7 @@ impl Incoming {
     }
 
     /// Records that a connection has closed. Returns whether it was that store's newest one.
-    fn leave(&self, from: Identity, number: u64) -> bool {
+    fn unregister(&self, from: Identity, number: u64) -> bool {
         let key = (from.member, from.incarnation);
         let mut newest = self.newest.lock();
         let was_newest = newest.get(&key) == Some(&number);
@@ -239,7 +239,7 @@ impl Handle {
 struct Calls<'a> {
     context: &'a LinkContext,
     from: Identity,
-    lent: &'a Lent,
+    lent: &'a OutgoingCopy,
 }
 
 impl MemberService for Calls<'_> {
@@ -282,13 +282,13 @@ fn is_gone(error: &io::Error) -> bool {
 }
 
 /// The decoder's own wording means nothing to an operator, so it goes only to the debug log.
-fn garbage(member: MemberId, error: &dyn std::error::Error) -> PeerError {
-    tracing::debug!(%member, error = chain(error), "cannot decode a member's message");
+fn invalid_message_error(member: MemberId, error: &dyn std::error::Error) -> PeerError {
+    tracing::debug!(%member, error = format_error_chain(error), "cannot decode a member's message");
     PeerError::Garbage { member }
 }
 
 /// The error and its causes in one line.
-fn chain(error: &dyn std::error::Error) -> String {
+fn format_error_chain(error: &dyn std::error::Error) -> String {
     let mut line = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

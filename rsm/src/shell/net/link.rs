@@ -38,9 +38,9 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(8);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// If a connection lasted at least this long, the link reconnects immediately.
-const STABLE: Duration = Duration::from_millis(200);
+const STABLE_AFTER: Duration = Duration::from_millis(200);
 /// Minimum interval between reports that no process is listening.
-const REFUSED_REPORT_MIN: Duration = Duration::from_millis(100);
+const REFUSED_REPORT_INTERVAL: Duration = Duration::from_millis(100);
 const NEW_INCARNATION: &str = "this member is starting over with no data";
 /// The deadline for tarpc; see [`far_deadline`].
 const FAR_DEADLINE: Duration = Duration::from_secs(3600);
@@ -78,7 +78,7 @@ impl LinkContext {
     }
 
     /// Opens a connection that is separate from the member's link. Returns `None` on failure, which the link logs.
-    pub(crate) async fn dial_aside(&self, member: MemberId, endpoint: &Endpoint) -> Option<wire::Connection> {
+    pub(crate) async fn dial_separately(&self, member: MemberId, endpoint: &Endpoint) -> Option<wire::Connection> {
         let cluster = self.cluster.lock().0;
         // With no incarnation in the hello, closing this connection does not signal that the process has exited.
         let hello = Hello { role: Role::Peer, cluster, sender: self.identity().member.0, secret: Incarnation::NONE.0 };
@@ -263,7 +263,7 @@ impl Link {
                         Broken::Ended => return,
                         Broken::ByPeer => {
                             tracing::info!(to = %self.to, "the connection broke");
-                            self.unreachable();
+                            self.report_unreachable();
                         }
                         Broken::ByUs(why) => tracing::info!(to = %self.to, reason = why, "connection closed"),
                         Broken::FormerAddress => {
@@ -271,7 +271,7 @@ impl Link {
                             self.attempt += 1;
                         }
                     }
-                    if since.elapsed() >= STABLE {
+                    if since.elapsed() >= STABLE_AFTER {
                         backoff = BACKOFF_MIN;
                         continue;
                     }
@@ -283,7 +283,7 @@ impl Link {
                     if self.attempt > self.answered_attempt + address_count {
                         self.context.revisions.on_gone(self.to);
                     }
-                    self.note(&endpoint, problem);
+                    self.log_problem_once(&endpoint, problem);
                 }
             }
 
@@ -307,7 +307,7 @@ impl Link {
     ) -> Broken {
         self.peer.set_connection(Some(endpoint.clone()));
         self.outbox.drop_heartbeats();
-        let outdated = self.context.revisions.exceeded(connection.revision());
+        let outdated = self.context.revisions.wait_until_outdated(connection.revision());
         let broken = tokio::select! {
             broken = self.serve(connection, incarnation) => broken,
             () = outdated => Broken::ByUs("the member's version is too old"),
@@ -327,7 +327,7 @@ impl Link {
         loop {
             tokio::time::sleep(BACKOFF_MAX).await;
             if let Some(listed) = self.peer.instead_of(endpoint)
-                && self.context.dial_aside(self.to, &listed).await.is_some()
+                && self.context.dial_separately(self.to, &listed).await.is_some()
             {
                 return;
             }
@@ -392,7 +392,7 @@ impl Link {
                 self.refused = if error.is_connection_refused() { self.refused + 1 } else { 0 };
                 // One of several addresses may be stale, so the process is gone only if none of them answers.
                 if self.refused >= address_count {
-                    self.refused();
+                    self.report_refused();
                 }
                 Err(error.to_string())
             }
@@ -417,22 +417,22 @@ impl Link {
         }
     }
 
-    fn refused(&mut self) {
+    fn report_refused(&mut self) {
         let now = Instant::now();
-        if self.refused_reported.is_none_or(|last| now - last >= REFUSED_REPORT_MIN) {
+        if self.refused_reported.is_none_or(|last| now - last >= REFUSED_REPORT_INTERVAL) {
             self.refused_reported = Some(now);
-            self.unreachable();
+            self.report_unreachable();
         }
     }
 
-    fn unreachable(&self) {
+    fn report_unreachable(&self) {
         if !self.context.break_points.is_armed(BreakPoint::Partition) {
             self.context.inbox.request(Request::Unreachable(self.to, None));
         }
     }
 
     /// Logs a problem once, rather than on every attempt.
-    fn note(&mut self, endpoint: &Endpoint, problem: String) {
+    fn log_problem_once(&mut self, endpoint: &Endpoint, problem: String) {
         if self.last_problems.get(endpoint) != Some(&problem) {
             tracing::warn!(to = %self.to, %endpoint, error = problem, "cannot connect to another member; retrying");
             self.last_problems.insert(endpoint.clone(), problem);

@@ -32,7 +32,7 @@ pub(crate) const MESSAGES_FOLLOW: [u8; 4] = [0; 4];
 /// Maximum number of waiting messages. More are dropped.
 const WAITING_MAX_MESSAGES: usize = 1024;
 /// Largest message that the sending thread writes itself. Larger ones would delay it.
-const WRITTEN_AT_ONCE_MAX_BYTES: usize = 16 << 10;
+const INLINE_WRITE_MAX_BYTES: usize = 16 << 10;
 
 /// Outgoing messages to one other member.
 #[derive(Default)]
@@ -77,7 +77,7 @@ impl Outbox {
         let mut state = self.0.lock();
         let State { waiting, stream, task, .. } = &mut *state;
         let is_written = match stream {
-            Some(stream) if waiting.is_empty() && stream.takes(&envelope) => stream.write_at_once(&envelope),
+            Some(stream) if waiting.is_empty() && stream.can_write_inline(&envelope) => stream.write_inline(&envelope),
             _ if waiting.len() >= WAITING_MAX_MESSAGES => return,
             _ => {
                 waiting.push_back(envelope);
@@ -196,14 +196,14 @@ impl State {
 
 impl MessageStream {
     /// Whether the sending thread may write this message.
-    fn takes(&self, envelope: &Envelope) -> bool {
+    fn can_write_inline(&self, envelope: &Envelope) -> bool {
         self.frames.is_empty()
             && self.incarnation == envelope.incarnation
-            && size_bytes(&envelope.message) <= WRITTEN_AT_ONCE_MAX_BYTES
+            && size_bytes(&envelope.message) <= INLINE_WRITE_MAX_BYTES
     }
 
     /// Returns whether everything was written. If not, the link's task has to take over.
-    fn write_at_once(&mut self, envelope: &Envelope) -> bool {
+    fn write_inline(&mut self, envelope: &Envelope) -> bool {
         self.add(envelope);
         self.poll_write(&mut Context::from_waker(Waker::noop())).is_ready() && self.problem.is_none()
     }

@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_tried_in_turn_the_newest_first() {
+    fn addresses_are_tried_in_turn_newest_first() {
         let peers = Peers::default();
         let peer = peers.add(MemberId(2), at(1)).expect("it is new");
         assert!(peers.add(MemberId(2), at(2)).is_none() && peers.add(MemberId(2), at(1)).is_none());

@@ -51,7 +51,7 @@ async fn ask(context: &LinkContext, member: MemberId, endpoint: Endpoint) {
 
 /// Returns `None` on any failure. The link to the same member logs those.
 async fn serving_view(context: &LinkContext, member: MemberId, endpoint: &Endpoint) -> Option<View> {
-    let connection = context.dial_aside(member, endpoint).await?;
+    let connection = context.dial_separately(member, endpoint).await?;
     let new = MemberServiceClient::new(client::Config::default(), wire::transport(connection));
     tokio::select! {
         view = new.client.serving_view(far_deadline()) => view.ok()?,

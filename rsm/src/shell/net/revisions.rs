@@ -33,7 +33,7 @@ impl Revisions {
     }
 
     /// Waits until a member with this revision would be outdated.
-    pub(super) async fn exceeded(&self, revision: u32) {
+    pub(super) async fn wait_until_outdated(&self, revision: u32) {
         drop(self.needed.subscribe().wait_for(|needed| *needed > revision).await);
     }
 

@@ -81,7 +81,7 @@ async fn accept(listener: &Listener) -> (Connection, Hello) {
 }
 
 /// Accepts a link as member 2.
-async fn welcomed(listener: &Listener) -> Connection {
+async fn accept_link(listener: &Listener) -> Connection {
     let (mut connection, _) = accept(listener).await;
     connection.welcome(&Welcome::Accepted { cluster: 7, member: 2 }).await.expect("written");
     connection
@@ -178,7 +178,7 @@ fn a_broken_connection_is_reported_and_replaced() {
     run(async {
         let (listener, endpoint) = listener().await;
         let (links, own, _link) = link_to(endpoint, 0..0);
-        drop(welcomed(&listener).await);
+        drop(accept_link(&listener).await);
         assert_eq!(unreachable(&own).await, 2);
         let (connection, hello) = accept(&listener).await;
         let (context, requests) = context_of(2, 7);
@@ -221,7 +221,7 @@ fn a_link_ends_when_its_queue_is_dropped() {
     run(async {
         let (listener, endpoint) = listener().await;
         let (links, _own, link) = link_to(endpoint, 0..0);
-        let _connection = welcomed(&listener).await;
+        let _connection = accept_link(&listener).await;
         drop(links);
         link.await.expect("no panic");
     });
@@ -254,7 +254,7 @@ async fn connect(
     (connection, served)
 }
 
-fn assert_garbage(result: Result<(), PeerError>) {
+fn assert_invalid_message(result: Result<(), PeerError>) {
     let line = result.expect_err("closed").to_string();
     assert!(line.starts_with("member 1 sent an invalid message; ") && !line.contains('\n'), "{line}");
 }
@@ -268,22 +268,22 @@ fn an_invalid_message_closes_the_connection() {
         for frame in [invalid.to_vec(), too_large.to_vec(), after(invalid), after(too_large)] {
             let (mut connection, requests, incoming, served) = connected().await;
             connection.write_all(&frame).await.expect("written");
-            assert_garbage(served.await.expect("no panic"));
-            assert_eq!((incoming.broken(), incoming.is_connected(identity(1))), (1, false));
+            assert_invalid_message(served.await.expect("no panic"));
+            assert_eq!((incoming.protocol_error_count(), incoming.is_connected(identity(1))), (1, false));
             assert!(requests.is_empty(), "garbage does not say that a process is gone");
         }
     });
 }
 
 #[test]
-fn a_connection_that_ends_within_a_message_is_no_protocol_error() {
+fn a_connection_that_closes_mid_message_is_not_a_protocol_error() {
     run(async {
         for start in [&[][..], &MESSAGES_FOLLOW] {
             let (mut connection, requests, incoming, served) = connected().await;
             connection.write_all(&[start, &[0, 0, 0, 9, 1, 2]].concat()).await.expect("written");
             drop(connection);
             served.await.expect("no panic").expect("a plain end");
-            assert_eq!((unreachable(&requests).await, incoming.broken()), (1, 0));
+            assert_eq!((unreachable(&requests).await, incoming.protocol_error_count()), (1, 0));
             assert!(!incoming.is_connected(identity(1)), "or a stop would count on a process that is gone");
         }
     });
@@ -323,7 +323,7 @@ fn the_calls_between_members_keep_their_numbers() {
 }
 
 #[test]
-fn the_end_of_the_newest_connection_reports_the_member_as_unreachable() {
+fn the_member_is_reported_unreachable_when_its_newest_connection_closes() {
     run(async {
         let (listener, endpoint) = listener().await;
         let (context, requests) = context_of(2, 7);

@@ -10,12 +10,12 @@ use crate::shell::storage::store::RecordStore;
 use crate::{Input, Micros, Record};
 
 /// Minimum interval between calls to [`crate::Application::clock_command`], in µs.
-const ASK_INTERVAL_US: u64 = 100_000;
+const CLOCK_POLL_INTERVAL_US: u64 = 100_000;
 /// Minimum change in the majority's time between two clock commands, in µs. While commits are stalled, the application
 /// does not see the earlier command, and would repeat it on every call.
 const COMMAND_INTERVAL_US: u64 = 2_000_000;
 /// Largest jump in the majority's time that causes no warning, in seconds.
-const QUIET_STEP_MAX_S: u64 = 60;
+const CLOCK_JUMP_WARNING_S: u64 = 60;
 
 /// The clock readings when the application's own command was submitted.
 #[derive(Clone, Copy)]
@@ -30,15 +30,15 @@ impl Times {
     }
 
     /// How many seconds the majority's time has gained on the monotonic clock, if that is enough for a warning.
-    fn step_since(self, earlier: Times) -> Option<u64> {
+    fn jump_since(self, earlier: Times) -> Option<u64> {
         let expected_us = earlier.majority_us.saturating_add(self.monotonic.saturating_sub(earlier.monotonic));
         let step_s = self.majority_us.saturating_sub(expected_us) / 1_000_000;
-        (step_s > QUIET_STEP_MAX_S).then_some(step_s)
+        (step_s > CLOCK_JUMP_WARNING_S).then_some(step_s)
     }
 }
 
 impl<S: RecordStore> ReplicaThread<S> {
-    pub(super) fn tell_application(&mut self, serving: Option<bool>, executed_ops: u64) {
+    pub(super) fn notify_application(&mut self, serving: Option<bool>, executed_ops: u64) {
         let application = self.replica.machine_mut();
         // The stop comes first, even if the replica stopped and started serving in the same round.
         if serving.is_some() && self.state.serving {
@@ -66,7 +66,7 @@ impl<S: RecordStore> ReplicaThread<S> {
         let is_first = number > self.state.opened_view;
         // Use wall-clock time, because the monotonic clock stands still while a virtual machine is suspended.
         let now_us = wall_clock_us();
-        if !is_first && now_us.abs_diff(self.state.asked_at_us) < ASK_INTERVAL_US {
+        if !is_first && now_us.abs_diff(self.state.asked_at_us) < CLOCK_POLL_INTERVAL_US {
             return;
         }
         self.state.opened_view = number;
@@ -77,7 +77,7 @@ impl<S: RecordStore> ReplicaThread<S> {
         let Some(command) = self.ask_for_own_command(is_first, times) else { return };
 
         if let Some(last) = self.state.own_command
-            && let Some(step_s) = times.step_since(last)
+            && let Some(step_s) = times.jump_since(last)
         {
             tracing::warn!(
                 step_s,
@@ -88,7 +88,7 @@ impl<S: RecordStore> ReplicaThread<S> {
 
         // Each command needs a tag, but no caller waits for this answer.
         let (reply, _) = oneshot::channel();
-        let tag = self.state.waiters.one(reply);
+        let tag = self.state.waiters.add_one(reply);
         self.step(Input::Submit { tag, command, urgent: true });
     }
 
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_for_the_clock_is_not_repeated_until_the_time_has_moved() {
+    fn a_clock_command_is_not_repeated_until_the_time_has_advanced() {
         assert_eq!(
             [100, 101, 102, 3700].map(|time_s| at(1, time_s).is_close_to(at(0, 100))),
             [true, true, false, false]
@@ -140,8 +140,8 @@ mod tests {
     }
 
     #[test]
-    fn only_a_step_ahead_causes_a_warning_and_an_idle_hour_does_not() {
-        let steps = [at(3600, 3700), at(10, 170), at(10, 3710), at(10, 0)].map(|times| times.step_since(at(0, 100)));
+    fn only_a_forward_clock_jump_causes_a_warning_and_an_idle_hour_does_not() {
+        let steps = [at(3600, 3700), at(10, 170), at(10, 3710), at(10, 0)].map(|times| times.jump_since(at(0, 100)));
         assert_eq!(steps, [None, None, Some(3600), None]);
     }
 }

@@ -43,17 +43,17 @@ impl<S: RecordStore> ReplicaThread<S> {
         if let (Message::Ack { verified, .. }, Some(op)) = (message, self.state.watch.armed_at)
             && verified.op > op
         {
-            self.break_points.pass(BreakPoint::AfterFirstAck);
+            self.break_points.abort_if_armed(BreakPoint::AfterFirstAck);
         }
     }
 
     pub(super) fn watch_outgoing(&self, message: &Message) {
         match message {
             Message::Ack { verified, .. } if self.state.watch.armed_at.is_some_and(|op| verified.op > op) => {
-                self.break_points.pass(BreakPoint::BeforeAck);
+                self.break_points.abort_if_armed(BreakPoint::BeforeAck);
             }
             Message::Paxos(paxos::Message::Accept { .. }) => {
-                self.break_points.pass(BreakPoint::BetweenPrepareAndAccept);
+                self.break_points.abort_if_armed(BreakPoint::BetweenPrepareAndAccept);
             }
             _ => {}
         }
@@ -64,7 +64,7 @@ impl<S: RecordStore> ReplicaThread<S> {
         match message {
             Message::Paxos(paxos::Message::Accept { instance, .. }) => self.state.watch.proposed = Some(*instance),
             Message::Paxos(paxos::Message::Decided { value }) if self.state.watch.proposed == Some(value.number) => {
-                self.break_points.pass(BreakPoint::BetweenAcceptAndDecide);
+                self.break_points.abort_if_armed(BreakPoint::BetweenAcceptAndDecide);
             }
             _ => {}
         }
@@ -76,7 +76,7 @@ impl<S: RecordStore> ReplicaThread<S> {
         watch.entering.retain(|(record, _)| *record > token);
         if entered > Some(watch.entered) {
             watch.entered = entered.unwrap_or_default();
-            self.break_points.pass(BreakPoint::OnEnterView);
+            self.break_points.abort_if_armed(BreakPoint::OnEnterView);
         }
     }
 }

@@ -42,10 +42,10 @@ use crate::{
 /// Maximum number of requests in a round, so that the first one does not wait long.
 const ROUND_MAX_REQUESTS: usize = 1024;
 /// If more ops than this are uncommitted, only the replica thread handles requests.
-const CALM_MAX_OPS: u64 = 4;
+const LIGHT_LOAD_MAX_OPS: u64 = 4;
 /// Under load, commands wait until the last entry is committed or this many µs old, and then share one entry, its
 /// messages and its flushes. The limit keeps several entries in flight on slow links.
-const GATHER_MAX: Micros = 4_000;
+const BATCH_DELAY_MAX: Micros = 4_000;
 /// Maximum number of messages waiting for records. Any more are dropped, which happens only if the medium hangs.
 const HELD_MAX_MESSAGES: usize = 4096;
 /// Maximum number of callers waiting for a snapshot.
@@ -95,13 +95,13 @@ pub(super) struct ReplicaThread<S> {
 pub(super) struct ThreadState {
     output: Output,
     waiters: Waiters,
-    held: Held,
+    held: HeldMessages,
     /// The number of the last record.
     given: RecordNumber,
     /// The last record that the replica knows to be durable.
     durable: RecordNumber,
     next_tick: Micros,
-    /// When [`GATHER_MAX`] expires for the last entry that this member formed. Cleared once a round has run after that.
+    /// When [`BATCH_DELAY_MAX`] expires for the last entry that this member formed. Cleared once a round has run after that.
     gathers_until: Option<Micros>,
     status_at: Micros,
     /// The last decided view that is known.
@@ -124,7 +124,7 @@ pub(super) struct ThreadState {
 
 /// Messages waiting for records.
 #[derive(Default)]
-struct Held {
+struct HeldMessages {
     messages: BTreeMap<RecordNumber, Vec<(MemberId, Message)>>,
     count: usize,
 }
@@ -185,18 +185,18 @@ impl<S: RecordStore> ReplicaThread<S> {
             if let Some(attempt) = self.replica.take_failed_attempt() {
                 log_failed_attempt(attempt);
             }
-            self.inbox.counts.set_election_timeout(self.replica.lasting_election_timeout());
+            self.inbox.counts.set_election_timeout(self.replica.baseline_election_timeout());
             self.inbox.counts.set_in_contact(self.replica.is_in_contact(now));
         }
         self.finish_round()
     }
 
     /// Whether the load is light enough for the thread that submits a request to handle it.
-    pub(super) fn is_calm(&self) -> bool {
+    pub(super) fn is_lightly_loaded(&self) -> bool {
         self.requests.is_empty()
             && self.inbox.ending() == Ending::Running
             && self.writer.has_room()
-            && self.replica.uncommitted_ops() <= CALM_MAX_OPS
+            && self.replica.uncommitted_ops() <= LIGHT_LOAD_MAX_OPS
     }
 
     /// Runs a round with this request only.
@@ -228,7 +228,7 @@ impl<S: RecordStore> ReplicaThread<S> {
 
     /// Handles a request.
     fn take(&mut self, request: Request) {
-        self.inbox.taken(&request);
+        self.inbox.on_dequeued(&request);
         match request {
             Request::Message { from, message: Message::Ring(message), .. } => self.on_ring_message(from, message),
             Request::Message { from, message: Message::Join { .. }, .. } if self.ignores_join_of(from) => {}
@@ -240,7 +240,7 @@ impl<S: RecordStore> ReplicaThread<S> {
             Request::Submit { command, urgent, reply } => {
                 self.watch_arming();
                 self.submit_own_command();
-                let tag = self.state.waiters.one(reply);
+                let tag = self.state.waiters.add_one(reply);
                 self.step(Input::Submit { tag, command, urgent });
             }
             Request::SubmitAll { commands, reply } => {
@@ -284,7 +284,7 @@ impl<S: RecordStore> ReplicaThread<S> {
     /// are waiting.
     fn on_snapshot_wanted(&mut self, reply: oneshot::Sender<Arc<SnapshotImage>>) {
         if self.state.snapshot_waiters.len() < SNAPSHOT_WAITERS_MAX
-            && let Some(wanted) = self.replica.want_snapshot()
+            && let Some(wanted) = self.replica.request_snapshot()
         {
             self.state.snapshot_waiters.push((wanted, reply));
         }
@@ -304,7 +304,7 @@ impl<S: RecordStore> ReplicaThread<S> {
     /// Tells the replica which records are durable, and sends the messages that were waiting for them.
     fn take_durable(&mut self) {
         let token = self.inbox.durable();
-        for viewstamp in self.inbox.take_no_room() {
+        for viewstamp in self.inbox.take_snapshots_without_room() {
             self.step(Input::NoRoom { viewstamp });
         }
         if token <= self.state.durable {
@@ -337,24 +337,24 @@ impl<S: RecordStore> ReplicaThread<S> {
             let has_progressed = !matches!(self.writer, Writer::Thread(..)) && self.inbox.durable() != durable;
             if has_progressed {
                 self.take_durable();
-            } else if !self.tend_ring() {
+            } else if !self.update_ring() {
                 return true;
             }
         }
     }
 
     /// Lets the replica form entries and execute commits. Under load, it forms no entry while commands are
-    /// accumulating; see [`GATHER_MAX`].
+    /// accumulating; see [`BATCH_DELAY_MAX`].
     fn settle_replica(&mut self, now: Micros) {
         let before = self.replica.uncommitted_ops();
-        if before > CALM_MAX_OPS && self.state.gathers_until.is_some_and(|until| now < until) {
+        if before > LIGHT_LOAD_MAX_OPS && self.state.gathers_until.is_some_and(|until| now < until) {
             return self.replica.settle_without_entries(now, &mut self.state.output);
         }
 
         self.replica.settle(now, &mut self.state.output);
         let after = self.replica.uncommitted_ops();
-        let has_formed_entry_under_load = after > before && after > CALM_MAX_OPS;
-        self.state.gathers_until = if has_formed_entry_under_load { Some(now + GATHER_MAX) } else { None };
+        let has_formed_entry_under_load = after > before && after > LIGHT_LOAD_MAX_OPS;
+        self.state.gathers_until = if has_formed_entry_under_load { Some(now + BATCH_DELAY_MAX) } else { None };
     }
 
     /// Sends an output's messages, stores its records, and answers its callers. Returns `false` after a fault in the
@@ -390,7 +390,7 @@ impl<S: RecordStore> ReplicaThread<S> {
         }
 
         // Do this before the answers, because the application may notify clients that have waited longer.
-        self.tell_application(output.serving, output.executed_ops);
+        self.notify_application(output.serving, output.executed_ops);
         for (tag, answer) in output.answers {
             self.state.waiters.answer(tag, answer);
         }
@@ -520,7 +520,7 @@ impl ThreadState {
     }
 }
 
-impl Held {
+impl HeldMessages {
     fn hold(&mut self, after: RecordNumber, to: MemberId, message: Message) {
         if self.count < HELD_MAX_MESSAGES {
             self.count += 1;

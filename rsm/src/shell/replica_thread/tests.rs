@@ -50,25 +50,25 @@ fn identity(member: u64) -> Identity {
     Identity { member: MemberId(member), incarnation: Incarnation(u128::from(member)) }
 }
 
-struct Bench {
+struct Fixture {
     thread: ReplicaThread<nvm_log::Store>,
     groups: Receiver<Vec<Record>>,
     link: Link,
 }
 
-impl Bench {
-    fn heard(&mut self) -> &[&'static str] {
+impl Fixture {
+    fn notifications(&mut self) -> &[&'static str] {
         let application = self.thread.replica.machine_mut().as_any();
         &application.downcast_ref::<Listener>().expect("the application of these tests").0
     }
 }
 
 /// Member 2 of two with a new store. Its link to member 1 is not connected.
-fn bench() -> Bench {
-    bench_of(slots())
+fn fixture() -> Fixture {
+    fixture_of(slots())
 }
 
-fn bench_of(slots: Vec<Slot>) -> Bench {
+fn fixture_of(slots: Vec<Slot>) -> Fixture {
     let (inbox, requests) = Inbox::new();
     let inbox = Arc::new(inbox);
     let break_points = Arc::new(BreakPoints::default());
@@ -121,7 +121,7 @@ fn bench_of(slots: Vec<Slot>) -> Bench {
         skipped: Default::default(),
         state: ThreadState::default(),
     };
-    Bench { thread, groups, link }
+    Fixture { thread, groups, link }
 }
 
 fn slots() -> Vec<Slot> {
@@ -139,7 +139,7 @@ fn view() -> View {
     View { number: 1, parent: 0, cluster: ClusterId(5), primary: MemberId(1), slots: slots() }
 }
 
-impl Bench {
+impl Fixture {
     fn rounds(&mut self, count: usize) {
         for _ in 0..count {
             let mut ready = crossbeam_channel::Select::new();
@@ -157,24 +157,24 @@ impl Bench {
 
 #[test]
 fn a_promise_is_sent_when_its_record_is_durable() {
-    let mut bench = bench();
+    let mut bench = fixture();
     bench.thread.inbox.message(ClusterId(0), identity(1), Message::Found { view: view() });
     bench.rounds(3);
     let records = bench.groups.try_recv().expect("records");
     assert_matches!(&records[..], [Record::Control(Control { founding: Some(_), .. })], "{records:?}");
     assert!(!bench.found_stored_was_sent());
-    bench.thread.inbox.set_told(WriterEvent::Durable(1));
+    bench.thread.inbox.post_writer_event(WriterEvent::Durable(1));
     bench.rounds(1);
     assert!(bench.found_stored_was_sent());
 }
 
 #[test]
 fn a_record_that_becomes_durable_in_a_round_is_handled_in_it() {
-    let mut bench = bench();
+    let mut bench = fixture();
     bench.thread.inbox.message(ClusterId(0), identity(1), Message::Found { view: view() });
     bench.rounds(3);
     let inbox = Arc::clone(&bench.thread.inbox);
-    let visit: Visit = Box::new(move |_| inbox.set_told(WriterEvent::Durable(1)));
+    let visit: Visit = Box::new(move |_| inbox.post_writer_event(WriterEvent::Durable(1)));
     for visit in [Box::new(|_: &mut dyn Any| {}), visit] {
         assert!(bench.thread.inbox.request(Request::Visit(visit)));
     }
@@ -183,10 +183,10 @@ fn a_record_that_becomes_durable_in_a_round_is_handled_in_it() {
 }
 
 #[test]
-fn under_load_commands_wait_for_the_last_entry_but_not_for_long() {
-    let mut bench = bench_of(slots().split_off(1));
+fn under_load_commands_wait_a_limited_time_for_the_last_entry_to_commit() {
+    let mut bench = fixture_of(slots().split_off(1));
     while !bench.thread.state.serving {
-        bench.thread.inbox.set_told(WriterEvent::Durable(bench.thread.state.given));
+        bench.thread.inbox.post_writer_event(WriterEvent::Durable(bench.thread.state.given));
         bench.rounds(1);
         bench.groups.try_iter().for_each(drop);
     }
@@ -199,20 +199,20 @@ fn under_load_commands_wait_for_the_last_entry_but_not_for_long() {
         thread.replica.uncommitted_ops()
     };
     assert_eq!([4, 1, 2, 3].map(|count| submit(thread, count, start)), [4, 5, 5, 5]);
-    assert_eq!(submit(thread, 1, start + GATHER_MAX), 11);
-    assert_eq!(submit(thread, 2, start + GATHER_MAX), 11);
+    assert_eq!(submit(thread, 1, start + BATCH_DELAY_MAX), 11);
+    assert_eq!(submit(thread, 2, start + BATCH_DELAY_MAX), 11);
     thread.state.next_tick = Micros::MAX;
-    assert!(thread.pause() <= Duration::from_micros(start + 2 * GATHER_MAX), "it wakes for these commands");
+    assert!(thread.pause() <= Duration::from_micros(start + 2 * BATCH_DELAY_MAX), "it wakes for these commands");
     let output = std::mem::take(&mut thread.state.output);
     assert!(thread.carry_out(output));
-    thread.inbox.note_told(WriterEvent::Durable(thread.state.given));
+    thread.inbox.record_writer_event(WriterEvent::Durable(thread.state.given));
     thread.take_durable();
-    assert_eq!(submit(thread, 1, start + GATHER_MAX), 3, "the commit ends the wait");
+    assert_eq!(submit(thread, 1, start + BATCH_DELAY_MAX), 3, "the commit ends the wait");
 }
 
 #[test]
 fn messages_without_a_record_are_sent_first() {
-    let mut bench = bench();
+    let mut bench = fixture();
     let send = |after| Send { to: MemberId(1), after, message: Message::StepDown { view: after } };
     let output = Output { send: vec![send(2), send(0), send(1)], ..Output::default() };
     bench.thread.state.durable = 1;
@@ -221,11 +221,11 @@ fn messages_without_a_record_are_sent_first() {
 }
 
 #[test]
-fn nothing_of_a_failed_step_is_sent() {
-    let mut bench = bench();
+fn a_failed_step_sends_no_messages() {
+    let mut bench = fixture();
     let entry = Entry { viewstamp: Viewstamp::default(), previous: Viewstamp::default(), payload: Payload::Barrier };
     let (reply, mut answer) = tokio::sync::oneshot::channel();
-    let tag = bench.thread.state.waiters.one(reply);
+    let tag = bench.thread.state.waiters.add_one(reply);
     let output = Output {
         persist: vec![Record::Append(Arc::new(entry))],
         send: vec![Send { to: MemberId(1), after: 0, message: Message::StepDown { view: 1 } }],
@@ -240,24 +240,24 @@ fn nothing_of_a_failed_step_is_sent() {
     bench.thread.state.output = output;
     assert!(!bench.thread.settle());
     assert!(bench.groups.is_empty() && bench.link.waiting().is_empty() && answer.try_recv().is_err());
-    assert!(bench.heard().is_empty());
+    assert!(bench.notifications().is_empty());
     assert_eq!(bench.thread.inbox.fault().as_deref(), Some("the state differs"));
     assert!(!bench.thread.round());
 }
 
 #[test]
 fn the_application_is_notified_only_while_it_serves() {
-    let mut bench = bench();
+    let mut bench = fixture();
     let told = [(None, 1), (Some(true), 2), (None, 1), (Some(true), 1), (Some(false), 1), (None, 1), (Some(false), 0)];
     for (serving, executed_ops) in told {
-        bench.thread.tell_application(serving, executed_ops);
+        bench.thread.notify_application(serving, executed_ops);
     }
-    assert_eq!(bench.heard(), ["serving", "executed", "stopped", "serving", "stopped"]);
+    assert_eq!(bench.notifications(), ["serving", "executed", "stopped", "serving", "stopped"]);
 }
 
 #[test]
-fn a_request_is_not_handled_before_those_that_wait() {
-    let mut bench = bench();
+fn a_request_does_not_overtake_queued_requests() {
+    let mut bench = fixture();
     let inbox = Arc::clone(&bench.thread.inbox);
     let order = Arc::new(parking_lot::Mutex::new(Vec::new()));
     let visit = |number: u32| {
@@ -284,9 +284,9 @@ fn a_request_is_not_handled_before_those_that_wait() {
 }
 
 #[test]
-fn only_a_clean_end_finishes_the_waiting_work() {
+fn only_a_clean_shutdown_finishes_pending_work() {
     for (ending, records) in [(Ending::Clean, 1), (Ending::Abrupt, 0)] {
-        let mut bench = bench();
+        let mut bench = fixture();
         bench.thread.inbox.message(ClusterId(0), identity(1), Message::Found { view: view() });
         bench.thread.inbox.end(ending);
         assert!(!bench.thread.round());
@@ -296,7 +296,7 @@ fn only_a_clean_end_finishes_the_waiting_work() {
 
 #[test]
 fn a_message_is_held_until_its_record_is_durable() {
-    let mut held = Held::default();
+    let mut held = HeldMessages::default();
     for (after, view) in [(3, 30), (1, 10), (2, 20), (3, 31)] {
         held.hold(after, MemberId(2), Message::StepDown { view });
     }
@@ -315,7 +315,7 @@ fn a_message_is_held_until_its_record_is_durable() {
 
 #[test]
 fn waiting_messages_have_a_limit() {
-    let mut held = Held::default();
+    let mut held = HeldMessages::default();
     for _ in 0..2 * HELD_MAX_MESSAGES {
         held.hold(1, MemberId(2), Message::StepDown { view: 1 });
     }

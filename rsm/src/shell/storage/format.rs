@@ -29,12 +29,12 @@ pub(crate) const SNAPSHOT_TAG: u64 = 1;
 const BATCH: u8 = 0;
 const BARRIER: u8 = 1;
 const CONTROL_VERSION: u8 = 1;
-const LIFE_VERSION: u8 = 2;
-const MIRRORED_LIFE_VERSION: u8 = 3;
+const INCARNATION_VERSION: u8 = 2;
+const MIRRORED_INCARNATION_VERSION: u8 = 3;
 const MEMORY_VERSION: u8 = 4;
-const MARKED_VERSION: u8 = 5;
+const WITH_REVISION_VERSION: u8 = 5;
 /// The first [`wire::REVISION`] whose binaries can read a control record that includes a revision.
-pub(super) const MARKED_REVISION_MIN: u32 = 7;
+pub(super) const WITH_REVISION_MIN: u32 = 7;
 /// The modes that keep the log in the data directory, for [`FormatError::Mode`].
 pub(super) const MODES_WITH_LOG: &str = "'nvm' or 'full-ss'";
 
@@ -126,16 +126,20 @@ pub(crate) fn control_blob(control: &Control) -> Vec<u8> {
 }
 
 /// Encodes a control record with its incarnation, for `epoch-ss` mode.
-pub(crate) fn life_blob(incarnation: Incarnation, control: &Control) -> Vec<u8> {
-    let mut blob = vec![LIFE_VERSION];
+pub(crate) fn incarnation_blob(incarnation: Incarnation, control: &Control) -> Vec<u8> {
+    let mut blob = vec![INCARNATION_VERSION];
     blob.extend(incarnation.0.to_le_bytes());
     blob.extend(encode(control));
     blob
 }
 
 /// Encodes a control record with its incarnation and mirror, for `ring` mode.
-pub(crate) fn mirrored_life_blob(incarnation: Incarnation, mirror: Option<Mirror>, control: &Control) -> Vec<u8> {
-    let mut blob = vec![MIRRORED_LIFE_VERSION];
+pub(crate) fn mirrored_incarnation_blob(
+    incarnation: Incarnation,
+    mirror: Option<Mirror>,
+    control: &Control,
+) -> Vec<u8> {
+    let mut blob = vec![MIRRORED_INCARNATION_VERSION];
     blob.extend(incarnation.0.to_le_bytes());
     blob.extend(encode(&(mirror, control)));
     blob
@@ -148,13 +152,13 @@ pub(crate) fn memory_blob(memory: MemoryId) -> Vec<u8> {
 
 /// Decodes a memory number.
 pub(crate) fn memory_of(blob: &[u8]) -> Result<MemoryId, FormatError> {
-    let number = versioned(blob, MEMORY_VERSION)?.try_into().map_err(|_| malformed_control())?;
+    let number = strip_version(blob, MEMORY_VERSION)?.try_into().map_err(|_| malformed_control())?;
     Ok(MemoryId(u64::from_le_bytes(number)))
 }
 
 /// Decodes the incarnation, mirror and control record.
-pub(crate) fn mirrored_life_of(blob: &[u8]) -> Result<(Incarnation, Option<Mirror>, Control), FormatError> {
-    let rest = versioned(blob, MIRRORED_LIFE_VERSION)?;
+pub(crate) fn decode_mirrored_incarnation(blob: &[u8]) -> Result<(Incarnation, Option<Mirror>, Control), FormatError> {
+    let rest = strip_version(blob, MIRRORED_INCARNATION_VERSION)?;
     let (incarnation, rest) = rest.split_first_chunk().ok_or_else(malformed_control)?;
     match postcard::take_from_bytes(rest) {
         Ok(((mirror, control), [])) => Ok((Incarnation(u128::from_le_bytes(*incarnation)), mirror, control)),
@@ -163,33 +167,33 @@ pub(crate) fn mirrored_life_of(blob: &[u8]) -> Result<(Incarnation, Option<Mirro
 }
 
 /// Decodes the incarnation and control record.
-pub(crate) fn life_of(blob: &[u8]) -> Result<(Incarnation, Control), FormatError> {
-    let rest = versioned(blob, LIFE_VERSION)?;
+pub(crate) fn decode_incarnation(blob: &[u8]) -> Result<(Incarnation, Control), FormatError> {
+    let rest = strip_version(blob, INCARNATION_VERSION)?;
     let (incarnation, rest) = rest.split_first_chunk().ok_or_else(malformed_control)?;
     Ok((Incarnation(u128::from_le_bytes(*incarnation)), decode_control(rest)?))
 }
 
 /// Decodes a control record.
 pub(crate) fn control_of(blob: &[u8]) -> Result<Control, FormatError> {
-    decode_control(versioned(blob, CONTROL_VERSION)?)
+    decode_control(strip_version(blob, CONTROL_VERSION)?)
 }
 
 /// Splits a control record into the revision that it includes (or 0) and the rest.
 pub(crate) fn split_revision(blob: &[u8]) -> (u32, &[u8]) {
-    let marked = blob.strip_prefix(&[MARKED_VERSION]).and_then(<[u8]>::split_first_chunk);
+    let marked = blob.strip_prefix(&[WITH_REVISION_VERSION]).and_then(<[u8]>::split_first_chunk);
     marked.map_or((0, blob), |(revision, rest)| (u32::from_le_bytes(*revision), rest))
 }
 
 /// Adds a revision to a control record, if binaries of that revision can read it.
 pub(crate) fn with_revision(revision: u32, blob: &[u8]) -> Vec<u8> {
     match revision {
-        ..MARKED_REVISION_MIN => blob.to_vec(),
-        _ => [&[MARKED_VERSION][..], &revision.to_le_bytes(), blob].concat(),
+        ..WITH_REVISION_MIN => blob.to_vec(),
+        _ => [&[WITH_REVISION_VERSION][..], &revision.to_le_bytes(), blob].concat(),
     }
 }
 
 /// Checks the revision and the version, and returns the rest.
-fn versioned(blob: &[u8], known: u8) -> Result<&[u8], FormatError> {
+fn strip_version(blob: &[u8], known: u8) -> Result<&[u8], FormatError> {
     let (revision, blob) = split_revision(blob);
     if revision > wire::REVISION {
         return Err(FormatError::Version { what: "log", found: revision.into(), known: wire::REVISION.into() });
@@ -198,8 +202,8 @@ fn versioned(blob: &[u8], known: u8) -> Result<&[u8], FormatError> {
     match *version {
         version if version == known => Ok(rest),
         CONTROL_VERSION => Err(FormatError::Mode { stored: MODES_WITH_LOG }),
-        LIFE_VERSION => Err(FormatError::Mode { stored: "'epoch-ss'" }),
-        MIRRORED_LIFE_VERSION | MEMORY_VERSION => Err(FormatError::Mode { stored: "'ring'" }),
+        INCARNATION_VERSION => Err(FormatError::Mode { stored: "'epoch-ss'" }),
+        MIRRORED_INCARNATION_VERSION | MEMORY_VERSION => Err(FormatError::Mode { stored: "'ring'" }),
         version => {
             Err(FormatError::Version { what: "control record", found: u64::from(version), known: u64::from(known) })
         }
@@ -228,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_control_record_opens_only_if_this_program_has_its_revision() {
+    fn a_control_record_opens_only_if_this_binary_supports_its_revision() {
         let plain = control_blob(&Control::default());
         assert_eq!(with_revision(6, &plain), plain, "version 0.1.3 must read it");
         assert_eq!(with_revision(7, &plain), [5, 7, 0, 0, 0, 1, 0, 0]);
@@ -274,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_truncated_frame_has_its_first_ops() {
+    fn a_truncated_frame_keeps_its_first_ops() {
         let mut frame = frame_of(&batch(&[b"ab", b"", b"c"]));
         frame.count = 2;
         assert_eq!(entry_of(&frame), Ok(batch(&[b"ab", b""])));
@@ -334,10 +338,10 @@ mod tests {
     #[test]
     fn the_bytes_of_an_epoch_ss_record_are_fixed() {
         let golden = [&[2][..], &5u128.to_le_bytes(), &[1, 1, 0, 9, 1, 1, 1, 5, 3, b'a', b':', b'1', 0, 0, 0]].concat();
-        assert_eq!(life_blob(Incarnation(5), &control()), golden);
-        assert_eq!(life_of(&golden), Ok((Incarnation(5), control())));
+        assert_eq!(incarnation_blob(Incarnation(5), &control()), golden);
+        assert_eq!(decode_incarnation(&golden), Ok((Incarnation(5), control())));
         for blob in [&[][..], &[2], &golden[..17], &golden[..20], &[golden.as_slice(), &[0]].concat()] {
-            assert_matches!(life_of(blob), Err(FormatError::Malformed { .. }), "{blob:?}");
+            assert_matches!(decode_incarnation(blob), Err(FormatError::Malformed { .. }), "{blob:?}");
         }
     }
 
@@ -347,10 +351,10 @@ mod tests {
         let rest = [1, 1, 0, 9, 1, 1, 1, 5, 3, b'a', b':', b'1', 0, 0, 0];
         for (mirror, middle) in [(mirror, &[1, 7, 9][..]), (None, &[0])] {
             let golden = [&[3][..], &5u128.to_le_bytes(), middle, &rest].concat();
-            assert_eq!(mirrored_life_blob(Incarnation(5), mirror, &control()), golden);
-            assert_eq!(mirrored_life_of(&golden), Ok((Incarnation(5), mirror, control())));
+            assert_eq!(mirrored_incarnation_blob(Incarnation(5), mirror, &control()), golden);
+            assert_eq!(decode_mirrored_incarnation(&golden), Ok((Incarnation(5), mirror, control())));
             for blob in [&golden[..17], &golden[..19], &[golden.as_slice(), &[0]].concat()] {
-                assert_matches!(mirrored_life_of(blob), Err(FormatError::Malformed { .. }), "{blob:?}");
+                assert_matches!(decode_mirrored_incarnation(blob), Err(FormatError::Malformed { .. }), "{blob:?}");
             }
         }
     }
@@ -365,15 +369,15 @@ mod tests {
 
     #[test]
     fn a_store_of_one_durability_mode_is_refused_in_another() {
-        let mirrored = mirrored_life_blob(Incarnation(5), None, &control());
-        for blob in [&life_blob(Incarnation(5), &control()), &mirrored] {
+        let mirrored = mirrored_incarnation_blob(Incarnation(5), None, &control());
+        for blob in [&incarnation_blob(Incarnation(5), &control()), &mirrored] {
             assert_matches!(control_of(blob), Err(FormatError::Mode { .. }));
         }
         for blob in [&control_blob(&control()), &mirrored] {
-            assert_matches!(life_of(blob), Err(FormatError::Mode { .. }));
+            assert_matches!(decode_incarnation(blob), Err(FormatError::Mode { .. }));
         }
-        for blob in [&control_blob(&control()), &life_blob(Incarnation(5), &control())] {
-            assert_matches!(mirrored_life_of(blob), Err(FormatError::Mode { .. }));
+        for blob in [&control_blob(&control()), &incarnation_blob(Incarnation(5), &control())] {
+            assert_matches!(decode_mirrored_incarnation(blob), Err(FormatError::Mode { .. }));
         }
     }
 }

@@ -43,9 +43,9 @@ impl<S: RecordStore> Writer<S> {
                 is_sent
             }
             Writer::Inline(writer, _) => {
-                let result = write(writer, records, inbox, |event| inbox.note_told(event));
+                let result = write(writer, records, inbox, |event| inbox.record_writer_event(event));
                 records.clear();
-                result.map_err(|error| inbox.fail(fault_line(&error))).is_ok()
+                result.map_err(|error| inbox.fail(fault_message(&error))).is_ok()
             }
         }
     }
@@ -63,7 +63,7 @@ impl<S: RecordStore> Writer<S> {
         match self {
             Writer::Thread(..) => false,
             Writer::Inline(writer, _) => {
-                writer.set_mirror(mirror).map_err(|error| inbox.fail(fault_line(&error))).is_ok()
+                writer.set_mirror(mirror).map_err(|error| inbox.fail(fault_message(&error))).is_ok()
             }
         }
     }
@@ -80,7 +80,7 @@ impl<S: RecordStore> Writer<S> {
         if let Writer::Inline(writer, scrubber) = self
             && let Err(error) = scrubber.poll(writer, inbox)
         {
-            inbox.fail(fault_line(&error));
+            inbox.fail(fault_message(&error));
         }
     }
 
@@ -110,9 +110,9 @@ pub(crate) fn run<S: RecordStore>(mut writer: RecordWriter<S>, groups: &Receiver
             return; // Like a crash, this writes nothing more and does not close the store.
         }
 
-        let written = write(&mut writer, &records, inbox, |event| inbox.set_told(event));
+        let written = write(&mut writer, &records, inbox, |event| inbox.post_writer_event(event));
         if let Err(error) = written.and_then(|()| scrubber.poll(&mut writer, inbox)) {
-            inbox.fail(fault_line(&error));
+            inbox.fail(fault_message(&error));
             return;
         }
 
@@ -159,12 +159,12 @@ fn finish<S: RecordStore>(writer: RecordWriter<S>, inbox: &Inbox) {
     if inbox.ending() == Ending::Clean
         && let Err(error) = writer.close()
     {
-        inbox.fail(fault_line(&error));
+        inbox.fail(fault_message(&error));
     }
 }
 
 /// The reason why the member stops.
-pub(crate) fn fault_line(error: &nvm_log::Error) -> String {
+pub(crate) fn fault_message(error: &nvm_log::Error) -> String {
     use nvm_log::Error::{Full, NoRoom, NoSnapshot, NoSpace, NotContiguous, OutOfRange, TooLarge, Unrepaired};
     let what = match error {
         Full { .. } | NoSnapshot | NotContiguous { .. } | OutOfRange { .. } | TooLarge { .. } | Unrepaired { .. } => {
@@ -172,7 +172,7 @@ pub(crate) fn fault_line(error: &nvm_log::Error) -> String {
                 "cannot write to the data directory: {error}. Restart this member, and report the error with its log"
             );
         }
-        error if !error.is_for_want_of_room() => return format!("cannot write to the data directory: {error}"),
+        error if !error.is_out_of_space() => return format!("cannot write to the data directory: {error}"),
         NoSpace { bytes } => format!("a snapshot of {bytes} bytes from another member does not fit"),
         NoRoom { bytes, .. } => format!("a new log of {bytes} bytes does not fit"),
         _ => "the log cannot be written".into(),
@@ -200,13 +200,13 @@ mod tests {
     }
 
     #[test]
-    fn a_full_disk_is_reported_with_the_size_that_is_missing() {
+    fn a_full_disk_is_reported_with_the_missing_space() {
         let dir = std::path::PathBuf::from("/data");
         let source = std::io::ErrorKind::StorageFull.into();
         let full = nvm_log::Error::Io { doing: "flushing the log", source };
         let errors = [(nvm_log::Error::NoSpace { bytes: 4711 }, "4711"), (full, "the log")];
         for (error, what) in errors.into_iter().chain([(nvm_log::Error::NoRoom { dir, bytes: 4711 }, "4711")]) {
-            let line = fault_line(&error);
+            let line = fault_message(&error);
             assert!(line.starts_with("the disk is full, ") && line.contains(what), "{line}");
             assert!(line.contains("; free up space") && !line.contains('\n'), "{line}");
         }

@@ -18,7 +18,7 @@ use crate::shell::net::link::{MemberServiceClient, far_deadline};
 use crate::{ClusterId, Entry, Identity, MemoryId, Mirror, SnapshotImage, View, Viewstamp};
 
 /// Delay between attempts.
-pub(crate) const RETRY: Duration = Duration::from_millis(100);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Timeout for each round trip of the first attempt. It doubles with each further unanswered attempt, up to the
 /// maximum.
 const CALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
@@ -80,7 +80,7 @@ pub(crate) struct Copied {
 }
 
 /// The copy that a connection is sending.
-pub(crate) type Lent = Mutex<Option<LogCopy>>;
+pub(crate) type OutgoingCopy = Mutex<Option<LogCopy>>;
 
 impl LogCopy {
     /// Describes the copy.
@@ -181,10 +181,10 @@ impl Fetcher {
 
     /// Asks at least once, and retries a silent mirror for up to `limit`. Blocks the calling thread.
     pub(crate) fn fetch_within(&mut self, limit: Duration) -> Fetched {
-        let fetched = alone(async {
+        let fetched = run_on_own_thread(async {
             loop {
                 match self.fetch().await {
-                    Fetched::Silent if self.began.elapsed() < limit => tokio::time::sleep(RETRY).await,
+                    Fetched::Silent if self.began.elapsed() < limit => tokio::time::sleep(RETRY_DELAY).await,
                     fetched => return Ok(fetched),
                 }
             }
@@ -197,7 +197,7 @@ impl Fetcher {
 
 /// Runs a future on its own thread and runtime, because the caller's runtime may be blocked waiting for the result.
 /// Does not wait for other threads that the future has started, such as a name lookup.
-fn alone<T: Send>(work: impl Future<Output = Result<T, String>> + Send) -> Result<T, String> {
+fn run_on_own_thread<T: Send>(work: impl Future<Output = Result<T, String>> + Send) -> Result<T, String> {
     let run = || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(|error| error.to_string())?;
@@ -346,9 +346,9 @@ mod tests {
 
     /// A mirror with a snapshot that is too large. Counts the requests.
     #[derive(Clone, Default)]
-    struct Giant(Arc<AtomicUsize>);
+    struct OversizedMirror(Arc<AtomicUsize>);
 
-    impl MemberService for Giant {
+    impl MemberService for OversizedMirror {
         async fn serving_view(self, _: context::Context) -> Option<crate::View> {
             None
         }
@@ -366,7 +366,7 @@ mod tests {
     async fn a_snapshot_over_the_limit_is_not_fetched() {
         let listener = Listener::bind(&"127.0.0.1:0".parse().expect("an address")).await.expect("a free port");
         let endpoint: Endpoint = listener.address().expect("it has one").to_string().parse().expect("an address");
-        let giant = Giant::default();
+        let giant = OversizedMirror::default();
         let serving = async {
             let mut connection = listener.accept().await.expect("a connection");
             connection.read_hello().await.expect("a hello");
@@ -389,7 +389,7 @@ mod tests {
     #[test]
     fn the_copy_does_not_wait_for_other_threads() {
         let (release, held) = mpsc::channel();
-        let result = alone(async {
+        let result = run_on_own_thread(async {
             drop(tokio::task::spawn_blocking(move || held.recv_timeout(CALL_TIMEOUT_MIN)));
             Ok(1)
         });

@@ -7,7 +7,7 @@ use nvm_log::{Outcome, Store, StoreContents};
 use crate::shell::commit_note;
 use crate::shell::node::StartError;
 use crate::shell::storage::format::{self, FormatError};
-use crate::shell::storage::store::{decode, identity_of};
+use crate::shell::storage::store::{decode, to_log_identity};
 use crate::shell::storage::{evidence, memory_file};
 use crate::{ClusterId, Control, Identity, Incarnation, MemberId, StoredState, View};
 
@@ -79,7 +79,7 @@ fn read(dir: &Path, memory_dir: &Path) -> Result<OldStore, StartError> {
         // The store knows which ops are damaged, and `highest_op` includes them.
         Outcome::Corrupt { .. } => false,
         // The log looks complete, but the member may have noted the flush of a later entry in a separate file.
-        _ => commit_note::flushed_in(dir).is_some_and(|note| note.lost_ops(&stored).is_some()),
+        _ => commit_note::read_flush_note(dir).is_some_and(|note| note.lost_ops(&stored).is_some()),
     };
     let is_diverged = evidence::check(dir).is_err();
     Ok(OldStore { stored, cluster, highest_op, lacks_memory, has_uncertain_end, is_diverged })
@@ -101,14 +101,14 @@ fn decode_any_control(blob: &[u8]) -> Result<(Control, LogLocation), FormatError
         Err(FormatError::Mode { .. }) => {}
         Err(error) => return Err(error),
     }
-    if let Ok((incarnation, _, control)) = format::mirrored_life_of(blob) {
+    if let Ok((incarnation, _, control)) = format::decode_mirrored_incarnation(blob) {
         return Ok((control, LogLocation::SharedMemory(incarnation)));
     }
     if format::memory_of(blob).is_ok() {
         // The directory is itself a `ring` mode shared memory, which has a log but no view.
         return Ok((Control::default(), LogLocation::SameDirectory));
     }
-    let (_, control) = format::life_of(blob)?;
+    let (_, control) = format::decode_incarnation(blob)?;
     Ok((control, LogLocation::ProcessMemory))
 }
 
@@ -116,7 +116,7 @@ fn decode_any_control(blob: &[u8]) -> Result<(Control, LogLocation), FormatError
 /// the memory that the data directory `dir` records as current (S14).
 fn read_current_memory(dir: &Path, memory_dir: &Path, owner: Identity) -> Option<StoreContents> {
     let mut memory = Store::read(memory_dir).ok()?;
-    if memory.identity != identity_of(owner) {
+    if memory.identity != to_log_identity(owner) {
         return None;
     }
 
@@ -134,8 +134,8 @@ fn read_current_memory(dir: &Path, memory_dir: &Path, owner: Identity) -> Option
 pub fn stored_view(dir: &Path) -> Option<View> {
     let blob = Store::read_control(dir).ok()??;
     let control = format::control_of(&blob)
-        .or_else(|_| format::mirrored_life_of(&blob).map(|(.., control)| control))
-        .or_else(|_| format::life_of(&blob).map(|(_, control)| control));
+        .or_else(|_| format::decode_mirrored_incarnation(&blob).map(|(.., control)| control))
+        .or_else(|_| format::decode_incarnation(&blob).map(|(_, control)| control));
     Some(control.ok()?.config?.last)
 }
 

@@ -266,7 +266,7 @@ pub(crate) mod tests {
             Journal { fails_at: Some(call), ..Journal::default() }
         }
 
-        fn note(&mut self, call: impl Into<String>) -> Result<(), nvm_log::Error> {
+        fn record_call(&mut self, call: impl Into<String>) -> Result<(), nvm_log::Error> {
             let call = call.into();
             if self.fails_at == Some(&*call) {
                 return Err(nvm_log::Error::Poisoned);
@@ -278,31 +278,31 @@ pub(crate) mod tests {
 
     impl RecordStore for Journal {
         fn append(&mut self, entry: &Entry) -> Result<(), nvm_log::Error> {
-            self.note(format!("append {}", entry.viewstamp.op))
+            self.record_call(format!("append {}", entry.viewstamp.op))
         }
         fn truncate_after(&mut self, op: u64) -> Result<(), nvm_log::Error> {
-            self.note(format!("truncate {op}"))
+            self.record_call(format!("truncate {op}"))
         }
         fn set_control(&mut self, control: &Control) -> Result<(), nvm_log::Error> {
-            self.note(format!("control {}", control.founding.is_some()))
+            self.record_call(format!("control {}", control.founding.is_some()))
         }
         fn write_snapshot_part(&mut self, at: Viewstamp, offset: u64, part: &[u8]) -> Result<(), nvm_log::Error> {
             let end = offset + part.len() as u64;
-            self.note(format!("part {}: {offset} to {end}", at.op))?;
+            self.record_call(format!("part {}: {offset} to {end}", at.op))?;
             if self.room.is_some_and(|room| end > room) { Err(nvm_log::Error::NoSpace { bytes: end }) } else { Ok(()) }
         }
         fn write_snapshot(&mut self, image: &SnapshotImage) -> Result<(), nvm_log::Error> {
-            self.note(format!("snapshot {}", image.viewstamp.op))?;
+            self.record_call(format!("snapshot {}", image.viewstamp.op))?;
             if self.room == Some(0) { Err(nvm_log::Error::NoSpace { bytes: 1 }) } else { Ok(()) }
         }
         fn install(&mut self, image: &SnapshotImage, keep: bool, _: &Control) -> Result<(), nvm_log::Error> {
-            self.note(format!("install {} {keep}", image.viewstamp.op))
+            self.record_call(format!("install {} {keep}", image.viewstamp.op))
         }
         fn release_prefix(&mut self, op: u64) -> Result<(), nvm_log::Error> {
-            self.note(format!("release {op}"))
+            self.record_call(format!("release {op}"))
         }
         fn flush(&mut self) -> Result<(), nvm_log::Error> {
-            self.note("flush")
+            self.record_call("flush")
         }
         fn close(self) -> Result<(), nvm_log::Error> {
             Ok(())
@@ -317,7 +317,7 @@ pub(crate) mod tests {
         }))
     }
 
-    fn token(told: WriterEvent) -> RecordNumber {
+    fn durable_record_number(told: WriterEvent) -> RecordNumber {
         match told {
             WriterEvent::Durable(token) => token,
             WriterEvent::NoRoom(_) => panic!("there is room"),
@@ -336,7 +336,7 @@ pub(crate) mod tests {
     fn trace(records: &[Record]) -> String {
         let mut writer = RecordWriter::new(Journal::default());
         let mut reports = Vec::new();
-        writer.carry_out(records, |told| reports.push(token(told))).expect("written");
+        writer.carry_out(records, |told| reports.push(durable_record_number(told))).expect("written");
         format!("{} | {reports:?}", writer.store.calls.join(", "))
     }
 
@@ -379,7 +379,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_snapshot_without_room_does_not_stop_the_log() {
+    fn a_snapshot_that_runs_out_of_space_does_not_block_the_log() {
         let part = |op, offset| {
             let viewstamp = Viewstamp { view: 1, op };
             Record::SnapshotPart { viewstamp, offset, bytes: Arc::new(vec![0; 9]) }
@@ -408,7 +408,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn an_installed_snapshot_is_durable_before_what_follows() {
+    fn an_installed_snapshot_is_durable_before_later_records() {
         let install = Record::Install { image: image(5), keep_suffix: true, control: Control::default() };
         assert_eq!(trace(&[install, append(6)]), "install 5 true, flush, release 5, flush, append 6, flush | [1, 2]");
     }
@@ -426,7 +426,7 @@ pub(crate) mod tests {
         let mut writer = RecordWriter::new(Journal::default());
         let mut reports = Vec::new();
         for group in [vec![append(1)], vec![], vec![append(2), append(3)]] {
-            writer.carry_out(&group, |told| reports.push(token(told))).expect("written");
+            writer.carry_out(&group, |told| reports.push(durable_record_number(told))).expect("written");
         }
         assert_eq!(reports, [1, 3]);
     }

@@ -22,15 +22,15 @@ use nvm_log::{Options, Store};
 
 use crate::shell::node::{NodeSettings, StartError};
 use crate::shell::storage::format;
-use crate::shell::storage::store::{identity_of, install_with};
+use crate::shell::storage::store::{install_with, to_log_identity};
 use crate::{
     ClusterId, Control, Identity, Incarnation, Kind, MEMBERS_MAX, Slot, SlotState, SnapshotImage, View, Viewstamp,
 };
 
 /// Subdirectory of the data directory in which the store is written.
-const UNFINISHED: &str = "restoring";
+const STAGING_DIR: &str = "restoring";
 /// Name prefix of a subdirectory that holds the data directory's earlier contents.
-const SET_ASIDE: &str = "before-restore-";
+const SET_ASIDE_PREFIX: &str = "before-restore-";
 
 /// Creates a new cluster's first store, with `state` as its snapshot after `op`. View 1 lists this member and the
 /// members in `learners`, which have no vote yet. With `replaces_store`, the data directory's old contents are moved
@@ -62,11 +62,11 @@ pub fn make_restored_store(
         ));
     };
     let dir = &settings.data_dir;
-    if !replaces_store && !content_of(dir).is_empty() {
+    if !replaces_store && !dir_contents(dir).is_empty() {
         return refuse(format!("{} is not empty; move its files away, or choose a new data directory", dir.display()));
     }
 
-    let unfinished = dir.join(UNFINISHED);
+    let unfinished = dir.join(STAGING_DIR);
     let is_new_dir = !dir.exists();
     let store_error = |error| StartError::Store { dir: dir.clone(), error };
     // Remove any leftovers from an interrupted attempt. Only this function uses the name.
@@ -114,16 +114,16 @@ fn write_store(
 ) -> Result<(), nvm_log::Error> {
     let control = Control { founding: None, config: Some(paxos::Durable::after(view)) };
     let options = Options { backend: settings.backend, ring_bytes: settings.ring_bytes, ..Options::default() };
-    let mut store = Store::format(dir, &options, identity_of(identity))?;
+    let mut store = Store::format(dir, &options, to_log_identity(identity))?;
     install_with(&mut store, image, false, &format::control_blob(&control))?;
     store.close()
 }
 
 /// Moves a data directory's store and other files into a new subdirectory, and returns its path.
 fn set_content_aside(dir: &Path, new_cluster: ClusterId) -> Result<PathBuf, nvm_log::Error> {
-    let aside = dir.join(format!("{SET_ASIDE}{new_cluster}"));
+    let aside = dir.join(format!("{SET_ASIDE_PREFIX}{new_cluster}"));
     Store::set_aside(dir, &aside)?;
-    for name in content_of(dir) {
+    for name in dir_contents(dir) {
         let moved = fs::rename(dir.join(&name), aside.join(&name));
         moved.map_err(|source| nvm_log::Error::Io { doing: "moving the old files", source })?;
     }
@@ -133,15 +133,15 @@ fn set_content_aside(dir: &Path, new_cluster: ClusterId) -> Result<PathBuf, nvm_
 /// The subdirectory holding the store that the last restore replaced, and whether that restore was interrupted.
 pub fn store_before_restore(dir: &Path) -> Option<(PathBuf, bool)> {
     let entries = fs::read_dir(dir).ok()?.flatten();
-    let asides = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(SET_ASIDE));
+    let asides = entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(SET_ASIDE_PREFIX));
     let last = asides.max_by_key(|entry| entry.metadata().and_then(|found| found.modified()).ok())?;
-    Some((last.path(), dir.join(UNFINISHED).exists()))
+    Some((last.path(), dir.join(STAGING_DIR).exists()))
 }
 
 /// The names in a directory, except those that a restore or the file system has created.
-fn content_of(dir: &Path) -> Vec<OsString> {
+fn dir_contents(dir: &Path) -> Vec<OsString> {
     let names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
-    let is_ignored = |name: &str| name == UNFINISHED || name == "lost+found" || name.starts_with(SET_ASIDE);
+    let is_ignored = |name: &str| name == STAGING_DIR || name == "lost+found" || name.starts_with(SET_ASIDE_PREFIX);
     names.filter(|name| !name.to_str().is_some_and(is_ignored)).collect()
 }
 
@@ -178,7 +178,7 @@ mod tests {
         let (opened, contents, _) = store::open(&settings.data_dir, &options, MemberId(2)).expect("it is whole");
         let Contents::Whole(recovered) = contents else { panic!("damaged") };
         let view = recovered.control.config.expect("a view in force").last;
-        assert!(view.is_well_formed() && view.cluster == cluster && cluster.may_be_named("new"));
+        assert!(view.is_well_formed() && view.cluster == cluster && cluster.matches_name("new"));
         assert_eq!(
             (view.number, view.slots.len(), view.lists(MemberId(2), recovered.identity.incarnation)),
             (1, 1, true)
@@ -188,7 +188,7 @@ mod tests {
         let in_use = highest_op(&settings.data_dir).expect_err("it is open").to_string();
         assert!(in_use.contains("in use"), "{in_use}");
         drop(opened);
-        assert!(!settings.data_dir.join(UNFINISHED).exists());
+        assert!(!settings.data_dir.join(STAGING_DIR).exists());
     }
 
     #[test]
@@ -225,7 +225,10 @@ mod tests {
         let settings = settings(dir.path());
         let identity = Identity { member: MemberId(2), incarnation: Incarnation(1) };
         let options = Options { ring_bytes: 8 << 20, ..Options::default() };
-        drop(Store::format(&settings.data_dir.join(UNFINISHED), &options, identity_of(identity)).expect("formatted"));
+        drop(
+            Store::format(&settings.data_dir.join(STAGING_DIR), &options, to_log_identity(identity))
+                .expect("formatted"),
+        );
         make_restored_store(&settings, 9, b"state", false, &[]).expect("made");
         assert_eq!(highest_op(&settings.data_dir).expect("readable"), 9);
     }

@@ -35,7 +35,7 @@ use crate::shell::storage::memory_file;
 use crate::shell::storage::mirror_copy::{Copied, Fetched, Fetcher};
 use crate::shell::storage::skipped_reader::SkippedReader;
 use crate::shell::storage::stable_control::{Life, StableControl};
-use crate::shell::storage::store::{self, RecordStore, identity_of, report, start_error};
+use crate::shell::storage::store::{self, RecordStore, report, start_error, to_log_identity};
 use crate::{
     Control, Durability, Entry, Identity, MemberId, MemoryId, Mirror, SnapshotImage, StoredState, View, Viewstamp,
 };
@@ -46,13 +46,13 @@ pub(crate) struct RingStore {
     control: StableControl,
     memory: Store,
     id: MemoryId,
-    place: Place,
+    place: StoreLocation,
     skipped: SkippedReader,
 }
 
 /// Where a member's store is, and how its memories are formatted.
 #[derive(Debug)]
-struct Place {
+struct StoreLocation {
     member: MemberId,
     dir: PathBuf,
     memory_dir: PathBuf,
@@ -95,10 +95,10 @@ impl RingStore {
         let options =
             Options { backend: Backend::Shm, ring_bytes: log_bytes, skip_covered: true, ..Options::default() };
         let (mut control, found) = StableControl::open(dir, Durability::Ring, member)?;
-        let place = Place { member, dir: dir.to_owned(), memory_dir: memory_dir.to_owned(), options };
+        let place = StoreLocation { member, dir: dir.to_owned(), memory_dir: memory_dir.to_owned(), options };
         let Some(life) = found else {
             // The data directory has no incarnation that could continue.
-            let (store, stored) = RingStore::anew(control, place, None)?;
+            let (store, stored) = RingStore::new_incarnation(control, place, None)?;
             return Ok((store, stored, None));
         };
 
@@ -108,7 +108,7 @@ impl RingStore {
         };
         // An earlier memory of this incarnation may lack entries that the member has acknowledged since (S14).
         let is_outdated = current.excludes(life.incarnation, id);
-        let is_foreign = opened.identity != identity_of(Identity { member, incarnation: life.incarnation });
+        let is_foreign = opened.identity != to_log_identity(Identity { member, incarnation: life.incarnation });
         if is_outdated || is_foreign {
             tracing::info!(dir = %memory_dir.display(), "ignoring an outdated log in shared memory; this member \
                  will recover automatically from the other members");
@@ -118,14 +118,14 @@ impl RingStore {
 
         // The member continues with its own memory, which versions before 0.1.7 did not record in the data directory.
         if current != CurrentMemory::Named(life.incarnation, id) {
-            memory_file::write(dir, life.incarnation, id).map_err(at(dir))?;
+            memory_file::write(dir, life.incarnation, id).map_err(store_error_in(dir))?;
         }
         report(memory_dir, &opened);
-        let skipped = SkippedReader::open(memory_dir, &opened).map_err(at(memory_dir))?;
+        let skipped = SkippedReader::open(memory_dir, &opened).map_err(store_error_in(memory_dir))?;
         let stored = store::stored_state(opened, member)
             .map_err(|refusal| start_error(refusal, memory_dir.to_owned(), member))?;
         let stored = StoredState { control: life.control.clone(), ..stored };
-        control.begin(life).map_err(at(dir))?;
+        control.begin(life).map_err(store_error_in(dir))?;
         Ok((RingStore { control, memory, id, place, skipped }, stored, None))
     }
 
@@ -133,7 +133,7 @@ impl RingStore {
     fn open_from_mirror(
         ring_options: &RingOptions<'_>,
         mut control: StableControl,
-        place: Place,
+        place: StoreLocation,
         life: Life,
         has_outdated_memory: bool,
     ) -> Result<(RingStore, StoredState, Option<Fetcher>), StartError> {
@@ -149,20 +149,20 @@ impl RingStore {
 
         match fetched {
             Fetched::Copy(copied) => {
-                control.begin(life).map_err(at(ring_options.dir))?;
+                control.begin(life).map_err(store_error_in(ring_options.dir))?;
                 let (store, stored) = RingStore::empty(control, place)?.finish(Some(copied), None)?;
                 Ok((store, stored, None))
             }
             // The current memory may still exist in another directory, so the member keeps its incarnation.
-            Fetched::Silent | Fetched::Refused if has_outdated_memory => Err(outdated(ring_options)),
+            Fetched::Silent | Fetched::Refused if has_outdated_memory => Err(outdated_error(ring_options)),
             Fetched::Silent => {
-                control.begin(life).map_err(at(ring_options.dir))?;
+                control.begin(life).map_err(store_error_in(ring_options.dir))?;
                 let store = RingStore::empty(control, place)?;
                 let stored = store.state_with(Copied::default());
                 Ok((store, stored, fetcher))
             }
             Fetched::Refused => {
-                let (store, stored) = RingStore::anew(control, place, Some(life))?;
+                let (store, stored) = RingStore::new_incarnation(control, place, Some(life))?;
                 Ok((store, stored, None))
             }
         }
@@ -180,7 +180,7 @@ impl RingStore {
         if let Some(copied) = copied {
             // The view must be durable before its entries are.
             life.control = life.control.at_view(copied.view.as_ref());
-            self.control.begin(life.clone()).map_err(at(&self.place.dir))?;
+            self.control.begin(life.clone()).map_err(store_error_in(&self.place.dir))?;
             match fill(&mut self.memory, &copied) {
                 Ok(()) => {
                     let stored = self.state_with(copied);
@@ -195,19 +195,19 @@ impl RingStore {
                          members instead; use the same log-mib on all members, and check the free space in memory-dir"
                     );
                 }
-                Err(error) => return Err(at(&self.place.memory_dir)(error)),
+                Err(error) => return Err(store_error_in(&self.place.memory_dir)(error)),
             }
         }
         drop(self.memory);
         life.control = life.control.at_view(last_view);
-        RingStore::anew(self.control, self.place, Some(life))
+        RingStore::new_incarnation(self.control, self.place, Some(life))
     }
 
     /// Starts a new incarnation. The control record is written first, so after a crash in between, the memory belongs
     /// to another incarnation and is not used.
-    fn anew(
+    fn new_incarnation(
         mut control: StableControl,
-        place: Place,
+        place: StoreLocation,
         before: Option<Life>,
     ) -> Result<(RingStore, StoredState), StartError> {
         let stored = begin_anew(&mut control, &place.dir, place.member, before)?;
@@ -215,18 +215,21 @@ impl RingStore {
     }
 
     /// Creates a new memory, whose number is not stored yet.
-    fn empty(control: StableControl, place: Place) -> Result<RingStore, StartError> {
-        let identity = identity_of(Identity { member: place.member, incarnation: control.life().incarnation });
+    fn empty(control: StableControl, place: StoreLocation) -> Result<RingStore, StartError> {
+        let identity = to_log_identity(Identity { member: place.member, incarnation: control.life().incarnation });
         let dir = &place.memory_dir;
-        let memory = Store::remove(dir).and_then(|()| Store::format(dir, &place.options, identity)).map_err(at(dir))?;
+        let memory = Store::remove(dir)
+            .and_then(|()| Store::format(dir, &place.options, identity))
+            .map_err(store_error_in(dir))?;
         Ok(RingStore { control, memory, id: MemoryId(rand::random()), place, skipped: SkippedReader::Done })
     }
 
     /// Makes a filled memory the current one.
     fn make_current(mut self) -> Result<RingStore, StartError> {
-        memory_file::write(&self.place.dir, self.control.life().incarnation, self.id).map_err(at(&self.place.dir))?;
+        memory_file::write(&self.place.dir, self.control.life().incarnation, self.id)
+            .map_err(store_error_in(&self.place.dir))?;
         let numbered = self.memory.set_control(&format::memory_blob(self.id)).and_then(|()| self.memory.flush());
-        numbered.map_err(at(&self.place.memory_dir))?;
+        numbered.map_err(store_error_in(&self.place.memory_dir))?;
         Ok(self)
     }
 
@@ -237,7 +240,7 @@ impl RingStore {
     }
 }
 
-fn at(dir: &Path) -> impl FnOnce(nvm_log::Error) -> StartError {
+fn store_error_in(dir: &Path) -> impl FnOnce(nvm_log::Error) -> StartError {
     move |error| StartError::Store { dir: dir.to_owned(), error }
 }
 
@@ -286,7 +289,7 @@ fn fill(memory: &mut Store, copied: &Copied) -> Result<(), nvm_log::Error> {
     memory.flush()
 }
 
-fn outdated(ring_options: &RingOptions<'_>) -> StartError {
+fn outdated_error(ring_options: &RingOptions<'_>) -> StartError {
     let problem = format!(
         "the in-memory log in {} does not match this data directory, and no mirror has sent a copy. Start with the \
          same memory-dir and data-dir as last time, or remove the log's directory if the cluster is available. If \

@@ -56,7 +56,7 @@ impl StableControl {
             // The store has a log, so it belongs to another mode.
             return Err(in_format(FormatError::Mode { stored: format::MODES_WITH_LOG }));
         }
-        let found = opened.control.as_deref().map(|blob| life_in(blob, mode)).transpose().map_err(in_format)?;
+        let found = opened.control.as_deref().map(|blob| decode_life(blob, mode)).transpose().map_err(in_format)?;
         let none = Life { incarnation: Incarnation::NONE, mirror: None, control: Control::default() };
         Ok((StableControl { store, mode, life: none, is_flushed: true }, found))
     }
@@ -94,8 +94,8 @@ impl StableControl {
         self.is_flushed = false;
         let Life { incarnation, mirror, control } = &self.life;
         let blob = match self.mode {
-            Durability::Ring => format::mirrored_life_blob(*incarnation, *mirror, control),
-            _ => format::life_blob(*incarnation, control),
+            Durability::Ring => format::mirrored_incarnation_blob(*incarnation, *mirror, control),
+            _ => format::incarnation_blob(*incarnation, control),
         };
         self.store.set_control(&with_revision_of(&self.store, &blob))
     }
@@ -120,11 +120,11 @@ impl StableControl {
     }
 }
 
-fn life_in(blob: &[u8], mode: Durability) -> Result<Life, FormatError> {
+fn decode_life(blob: &[u8], mode: Durability) -> Result<Life, FormatError> {
     if mode == Durability::Ring {
-        let (incarnation, mirror, control) = format::mirrored_life_of(blob)?;
+        let (incarnation, mirror, control) = format::decode_mirrored_incarnation(blob)?;
         return Ok(Life { incarnation, mirror, control });
     }
-    let (incarnation, control) = format::life_of(blob)?;
+    let (incarnation, control) = format::decode_incarnation(blob)?;
     Ok(Life { incarnation, mirror: None, control })
 }

@@ -106,7 +106,7 @@ impl<M: Medium + Send + 'static> RecordStore for Store<M> {
 
     fn require_revision(&mut self, revision: u32) -> Result<(), nvm_log::Error> {
         let (marked, blob) = format::split_revision(self.control().unwrap_or_default());
-        if revision <= marked || revision < format::MARKED_REVISION_MIN {
+        if revision <= marked || revision < format::WITH_REVISION_MIN {
             return Ok(());
         }
         let blob = if blob.is_empty() { format::control_blob(&Control::default()) } else { blob.to_vec() };
@@ -245,7 +245,7 @@ pub enum Refusal {
 }
 
 /// Converts an identity to its [`nvm_log`] equivalent, for formatting a new store.
-pub fn identity_of(identity: Identity) -> nvm_log::Identity {
+pub fn to_log_identity(identity: Identity) -> nvm_log::Identity {
     let Identity { member, incarnation } = identity;
     nvm_log::Identity { cluster: [0; 16], member: member.0, incarnation: incarnation.0.to_le_bytes() }
 }
@@ -277,7 +277,7 @@ impl Contents {
     /// Treats the log as damaged if the note proves that its tail is lost. Opening the store drops that tail for good,
     /// so this also applies to a log that looks clean.
     #[must_use]
-    pub fn checked_with(self, note: Option<FlushNote>) -> Contents {
+    pub fn check_against_note(self, note: Option<FlushNote>) -> Contents {
         let Some((first, last_lost)) = note.and_then(|note| note.lost_ops(self.stored_state())) else { return self };
         let ops = format!("{first} to {last_lost}");
         Contents::Damaged(match self {
@@ -290,7 +290,7 @@ impl Contents {
     /// Adds the skipped entries to a damaged log. Its member has no replica that could ask for them, but others may
     /// need them for their own repairs.
     #[must_use]
-    pub fn completed_if_damaged(mut self, read_skipped: impl FnOnce() -> Vec<Entry>) -> Contents {
+    pub fn add_skipped_if_damaged(mut self, read_skipped: impl FnOnce() -> Vec<Entry>) -> Contents {
         if let Contents::Damaged(Damaged { recovered, .. }) = &mut self
             && recovered.skipped.is_some()
         {
@@ -333,7 +333,7 @@ pub(crate) fn open_or_format(
     match Store::open(dir, options) {
         Err(nvm_log::Error::NotFound { .. }) => {
             let identity = Identity { member, incarnation: Incarnation(rand::random()) };
-            Store::format(dir, options, identity_of(identity))?;
+            Store::format(dir, options, to_log_identity(identity))?;
             Store::open(dir, options)
         }
         opened => opened,
@@ -357,7 +357,8 @@ pub(crate) fn open(
     report(dir, &opened);
     let mut skipped = SkippedReader::open(dir, &opened).map_err(in_dir)?;
     let contents = contents(opened, member).map_err(|refusal| start_error(refusal, dir.to_owned(), member))?;
-    let contents = contents.checked_with(commit_note::flushed_in(dir)).completed_if_damaged(|| skipped.read_now());
+    let contents =
+        contents.check_against_note(commit_note::read_flush_note(dir)).add_skipped_if_damaged(|| skipped.read_now());
     Ok((store, contents, skipped))
 }
 

@@ -8,7 +8,9 @@ use tokio::time::{Instant, sleep};
 use super::keepers::LEASE;
 use super::manual;
 use super::members::commands_to_install;
-use super::sequence::{HOLDERS, HOLDERS_APART, POLL, Sequence, Stage, await_status, systemctl_all, tls, view_of};
+use super::sequence::{
+    HOLDERS, MINORITY_HOLDERS, POLL, Sequence, UpgradeStage, await_status, systemctl_all, tls, view_of,
+};
 use super::site::{Member, ROOT, run};
 use crate::campaign::fleet::DEADLINE;
 use crate::lab::{Checked, wrong};
@@ -95,7 +97,7 @@ impl Sequence {
     pub(super) async fn restore_elsewhere(&mut self, number: usize) -> Checked<()> {
         let old = self.members.clone();
         systemctl_all(&old, "kill").await?;
-        self.stage = Stage::Current;
+        self.stage = UpgradeStage::Current;
         if self.has_log_in_memory() {
             self.mode = Durability::Nvm;
         }
@@ -129,10 +131,10 @@ impl Sequence {
         let survivor = self.replica(number);
         let reached = self.minority(survivor);
         let has_file = self.save_memory(survivor).await?;
-        self.set_apart(&reached);
+        self.partition_off(&reached);
         self.restore_on(survivor, &reached, has_file).await?;
         // A running client does not switch to a cluster that has only a minority of its endpoints.
-        self.start_holders(HOLDERS_APART).await?;
+        self.start_holders(MINORITY_HOLDERS).await?;
         sleep(LEASE + OVERLAP).await;
         self.heal();
         let others: Vec<_> = self.members.iter().copied().filter(|member| !reached.contains(member)).collect();
@@ -156,7 +158,7 @@ impl Sequence {
     /// Stops the members, restores on `first`, and starts them again. A data directory already lists the members, so
     /// the operator only corrects the configured list when using a backup file, or if the restore asks for it.
     async fn restore_on(&mut self, first: Member, reached: &[Member], has_file: bool) -> Checked<()> {
-        self.stage = Stage::Current;
+        self.stage = UpgradeStage::Current;
         if self.has_log_in_memory() {
             self.mode = Durability::Nvm;
             self.members.iter().try_for_each(|member| member.configure("durability", Some("\"nvm\"")))?;

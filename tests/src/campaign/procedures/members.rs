@@ -4,7 +4,7 @@
 
 use rsm::Durability;
 
-use super::sequence::{HOLDERS, Sequence, Stage, tls};
+use super::sequence::{HOLDERS, Sequence, UpgradeStage, tls};
 use super::site::{HOSTS, Member, run};
 use super::step::Action;
 use crate::campaign::fleet::DEADLINE;
@@ -21,7 +21,7 @@ impl Sequence {
                 Action::WithRing if size >= 3 => self.mode = Durability::Ring,
                 Action::WithEpochSs if size >= 3 => self.mode = Durability::EpochSs,
                 Action::WithPreferredPrimary => flags += " --preferred-primaries 1",
-                Action::WithEarlierVersion => self.stage = Stage::Earlier,
+                Action::WithEarlierVersion => self.stage = UpgradeStage::Earlier,
                 _ => {}
             }
         }
@@ -29,13 +29,13 @@ impl Sequence {
             let member = self.new_member(id, id == 3 && self.choices.contains(&Action::WithWitness)).await?;
             self.members.push(member);
         }
-        let setup = format!("lock-server setup locks --cluster {}", self.list());
+        let setup = format!("lock-server setup locks --cluster {}", self.cluster_flag_value());
         run(&format!("ln -s {} programs\n{setup} {flags}", self.stage.version())).await?;
         for member in &self.members {
             self.install(*member, &commands_to_install(*member)).await?;
         }
         run("lockctl init locks/bootstrap-code").await?;
-        if self.stage == Stage::Earlier {
+        if self.stage == UpgradeStage::Earlier {
             // The operator's machine is upgraded first.
             run("ln -sfn current programs").await?;
         }
@@ -49,7 +49,7 @@ impl Sequence {
         let member = self.new_member(index as u64 + 1, false).await?;
         self.members.insert(index, member);
         self.install(member, &self.commands("members", "members add", member)?).await?;
-        is_rejected(&format!("add {} {}", member.id, member.endpoint())).await?;
+        check_rejected(&format!("add {} {}", member.id, member.endpoint())).await?;
         if updates_lists {
             self.update_lists()?;
         }
@@ -59,10 +59,10 @@ impl Sequence {
     pub(super) async fn shrink(&mut self, number: usize) -> Checked<()> {
         let member = self.members.remove(number % self.members.len());
         run(&self.commands("members", "members remove", member)?).await?;
-        stops_by_itself(member).await?;
+        check_exits_by_itself(member).await?;
         self.update_lists()?;
         self.renew_operator().await?;
-        is_rejected(&format!("remove {}", member.id)).await
+        check_rejected(&format!("remove {}", member.id)).await
     }
 
     /// Replaces a member's host without updating `cluster` on the others. Returns the member on the old host.
@@ -88,7 +88,7 @@ impl Sequence {
             self.check_service().await?;
             return old.systemctl("stop").await;
         }
-        stops_by_itself(old).await
+        check_exits_by_itself(old).await
     }
 
     pub(super) async fn replace_disk(&self, number: usize) -> Checked<()> {
@@ -115,7 +115,7 @@ impl Sequence {
 
     /// An empty member needs this, because its list is its only way to find the others.
     pub(super) fn update_list(&self, member: Member) -> Checked<()> {
-        member.configure("cluster", Some(&format!("\"{}\"", self.list())))
+        member.configure("cluster", Some(&format!("\"{}\"", self.cluster_flag_value())))
     }
 
     /// Gives the operator a new certificate and the current endpoints.
@@ -150,12 +150,12 @@ pub(super) fn commands_to_install(member: Member) -> String {
 }
 
 /// Checks that `lockctl members` rejects a change as a mistake.
-async fn is_rejected(change: &str) -> Checked<()> {
+async fn check_rejected(change: &str) -> Checked<()> {
     run(&format!("lockctl --connect-timeout 1m members {change} && exit 1\ntest $? = 2")).await.map(drop)
 }
 
-async fn stops_by_itself(member: Member) -> Checked<()> {
-    if member.ends_within(DEADLINE).await {
+async fn check_exits_by_itself(member: Member) -> Checked<()> {
+    if member.exits_within(DEADLINE).await {
         Ok(())
     } else {
         wrong(format!("a former member does not stop: {} on host {}", member.id, member.host))

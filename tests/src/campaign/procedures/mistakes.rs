@@ -9,16 +9,16 @@ use lock_client::{MemberStatus, Role, member_status};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::backups::{STOP, StatusCheck, await_check};
-use super::sequence::{HOLDERS, POLL, Sequence, Stage, systemctl_all, tls, view_of};
+use super::sequence::{HOLDERS, POLL, Sequence, UpgradeStage, systemctl_all, tls, view_of};
 use super::site::{Member, note, run};
-use super::step::NUMBERS;
+use super::step::STEP_NUMBER_LIMIT;
 use crate::campaign::fleet::DEADLINE;
 use crate::lab::{Checked, wrong};
 
 /// Long enough for a waiting member to query the others several times and, if it is going to, to start.
 const RESTART: Duration = Duration::from_secs(4);
 /// Timeout for one member's status.
-const ANSWER_MAX: Duration = Duration::from_secs(5);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// A restored primary's advice to abandon its own cluster.
 const KEEP_THE_OTHER: &str = "so keep that one";
 /// A restored primary's advice to abandon a second restore.
@@ -29,7 +29,7 @@ const STOP_THE_RESTORE: &str = "by mistake and is still waiting for members, sto
 impl Sequence {
     /// One member loses its disk, and the operator restores a backup file of any age on it. Another member then
     /// reboots.
-    pub(super) async fn restore_beside(&mut self, number: usize, is_cut_off: bool) -> Checked<()> {
+    pub(super) async fn restore_beside_live_cluster(&mut self, number: usize, is_cut_off: bool) -> Checked<()> {
         let lost = self.replica(number);
         let healthy = self.others(lost);
         lost.systemctl("kill").await?;
@@ -38,7 +38,7 @@ impl Sequence {
         self.check_service().await?;
         let mut commands = self.commands_for_copy(lost)?;
         if is_cut_off {
-            self.set_apart(&[lost]);
+            self.partition_off(&[lost]);
         } else {
             // If the restore succeeds, its member can only start while the cluster is not active.
             commands = commands.replace("systemctl start", "systemctl start --no-block");
@@ -67,7 +67,7 @@ impl Sequence {
         rebooted.systemctl("stop").await?;
         await_report(lost, "restored from a backup").await?;
         return_with_data(&[rebooted]).await?;
-        if is_cut_off && self.keeps_out(lost, rebooted).await? {
+        if is_cut_off && self.is_blocked_by_restore(lost, rebooted).await? {
             return self.empty_restored(lost, &healthy).await;
         }
         if await_status_of(rebooted, |_| true).await.is_err() {
@@ -83,7 +83,7 @@ impl Sequence {
     pub(super) async fn restore_too_early(&mut self, number: usize) -> Checked<()> {
         let (survivor, old) = self.restore_in_blackout(number).await?;
         return_with_data(&old).await?;
-        if self.keeps_out(survivor, old[0]).await? {
+        if self.is_blocked_by_restore(survivor, old[0]).await? {
             self.empty_restored(survivor, &old).await?;
         } else {
             self.give_up_restore(survivor, &old).await?;
@@ -97,7 +97,7 @@ impl Sequence {
     /// The operator removes the powered-off hosts, as advised. They then come back, and the restored member restarts.
     pub(super) async fn restore_and_return(&mut self, number: usize) -> Checked<()> {
         let (survivor, mut old) = self.restore_in_blackout(number).await?;
-        self.stage = Stage::Current;
+        self.stage = UpgradeStage::Current;
         let advice = await_report(survivor, "'lockctl members remove").await?;
         run(advice.split('\'').find(|part| part.starts_with("lockctl members remove")).unwrap_or("false")).await?;
         await_status_of(survivor, |status| status.serving && !waits_for_members(status)).await?;
@@ -143,15 +143,15 @@ impl Sequence {
         let mut others = self.others(first);
         others.sort_by_key(|member| member.is_witness);
         let second = others.remove(0);
-        self.stage = Stage::Current;
+        self.stage = UpgradeStage::Current;
         self.update_lists()?;
         self.on_each(&self.members, STOP).await?;
         self.restore_and_start(first, false).await?;
         // If its sources list different members, the second host can only start while it cannot reach the first.
-        self.set_apart(&[second]);
+        self.partition_off(&[second]);
         self.restore_and_start(second, false).await?;
         self.heal();
-        if (number as u64) < NUMBERS / 2 {
+        if (number as u64) < STEP_NUMBER_LIMIT / 2 {
             self.keep_one_restore(first, second).await?;
         }
         self.start_empty(&others, first).await?;
@@ -195,7 +195,7 @@ impl Sequence {
     }
 
     /// Whether a restore lists different addresses from the old cluster, and a starting member advises stopping it.
-    async fn keeps_out(&self, restored: Member, starting: Member) -> Checked<bool> {
+    async fn is_blocked_by_restore(&self, restored: Member, starting: Member) -> Checked<bool> {
         let listed: BTreeSet<_> = view_of(restored).await?.members.into_iter().map(|member| member.address).collect();
         if listed == self.members.iter().map(|member| member.endpoint().to_string()).collect() {
             return Ok(false);
@@ -295,7 +295,7 @@ fn reports(status: &MemberStatus, words: &str) -> bool {
 }
 
 async fn status_of(member: Member) -> Checked<Option<MemberStatus>> {
-    let answer = timeout(ANSWER_MAX, member_status(&member.endpoint(), Some(&tls()?))).await;
+    let answer = timeout(STATUS_TIMEOUT, member_status(&member.endpoint(), Some(&tls()?))).await;
     Ok(answer.ok().and_then(Result::ok))
 }
 

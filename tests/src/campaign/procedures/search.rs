@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::sequence::{STEP_PREFIX, Sequence};
 use super::site;
-use super::step::{Action, FIXED, Step, commas};
+use super::step::{Action, FIXED_SEQUENCES, Step, join_with_commas};
 use crate::campaign::ground::Ground;
 use crate::campaign::space::Space;
 use crate::lab::{Checked, Failure, wrong};
@@ -94,10 +94,10 @@ impl RandomOperator {
         let seeds = (0..self.sequences).map(|index| first.wrapping_add(index));
         let mut plan = match self.steps.as_slice() {
             [] => seeds.map(|seed| (format!("seed-{seed}"), format!("--seed={seed}"))).collect(),
-            steps => vec![("steps".into(), format!("--steps={}", commas(steps)))],
+            steps => vec![("steps".into(), format!("--steps={}", join_with_commas(steps)))],
         };
         if self.fixed {
-            plan.extend(FIXED.map(|(name, steps)| (name.into(), format!("--steps={steps}"))));
+            plan.extend(FIXED_SEQUENCES.map(|(name, steps)| (name.into(), format!("--steps={steps}"))));
         }
         plan
     }
@@ -116,7 +116,7 @@ impl RandomOperator {
         let mut counts = BTreeMap::<Action, u64>::new();
         while let Some((outcome, name, seconds)) = runs.next().await {
             let mut outcome = outcome?;
-            let steps = commas(&outcome.steps);
+            let steps = join_with_commas(&outcome.steps);
             if outcome.failure.is_none() && has_skipped_a_step(&name, &steps) {
                 outcome.failure = Some("a fixed sequence has skipped a step".into());
             }
@@ -140,11 +140,11 @@ impl RandomOperator {
         let until = Instant::now() + Duration::from_secs(60) * self.shrink_minutes;
         let shortest = shrink(first.steps.clone(), async |steps: &[Step]| {
             (Instant::now() < until).then_some(())?;
-            let outcome = self.run_child("shrunk", &format!("--steps={}", commas(steps))).await.ok()?;
-            println!("shrinking: {}: {}", commas(steps), outcome.symptom().unwrap_or("passed"));
+            let outcome = self.run_child("shrunk", &format!("--steps={}", join_with_commas(steps))).await.ok()?;
+            println!("shrinking: {}: {}", join_with_commas(steps), outcome.symptom().unwrap_or("passed"));
             (outcome.symptom() == first.symptom()).then_some(outcome.steps)
         });
-        println!("the shortest failed sequence: tests/scripts/operator --steps {}", commas(shortest.await));
+        println!("the shortest failed sequence: tests/scripts/operator --steps {}", join_with_commas(shortest.await));
         wrong(format!("{} of the operator's sequences failed", failed.len()))
     }
 
@@ -198,13 +198,13 @@ impl RandomOperator {
             let step = Step::draw(&mut dice);
             left -= usize::from(sequence.take(step).await? && step.action.is_procedure());
         }
-        sequence.lose_each_member().await
+        sequence.check_survives_each_member_down().await
     }
 }
 
 /// Whether this is a fixed sequence that only ran in part, and would therefore pass without testing its case.
 fn has_skipped_a_step(name: &str, taken: &str) -> bool {
-    !taken.is_empty() && FIXED.iter().any(|(fixed, steps)| *fixed == name && *steps != taken)
+    !taken.is_empty() && FIXED_SEQUENCES.iter().any(|(fixed, steps)| *fixed == name && *steps != taken)
 }
 
 /// Removes progressively shorter runs of steps, until every remaining step is needed. The setup is always kept.
@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn a_fixed_sequence_must_take_each_of_its_steps() {
-        let (name, steps) = FIXED[0];
+        let (name, steps) = FIXED_SEQUENCES[0];
         assert!(has_skipped_a_step(name, steps.rsplit_once(',').unwrap().0));
         assert!(!has_skipped_a_step(name, steps) && !has_skipped_a_step("seed-1", "setup:3"));
     }
@@ -254,6 +254,6 @@ mod tests {
             (has(Action::Grow) && has(Action::Restore)).then(|| steps.to_vec())
         };
         let shortest = crate::program::runtime().unwrap().block_on(shrink(steps, attempt));
-        assert_eq!(commas(shortest), "setup:3,grow,restore:2");
+        assert_eq!(join_with_commas(shortest), "setup:3,grow,restore:2");
     }
 }

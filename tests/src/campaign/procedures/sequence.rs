@@ -11,9 +11,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::keepers::{Keepers, Marks};
 use super::site::{self, FORWARD_PORT, HOSTS, Member, PORT, ROOT, endpoints, note, run};
-use super::step::{Action, Step, commas};
+use super::step::{Action, Step, join_with_commas};
 use crate::campaign::fault::Nodes;
-use crate::campaign::fleet::{Books, Client, Crew, DEADLINE, all_are_granted};
+use crate::campaign::fleet::{Client, ClientConfig, DEADLINE, SharedReports, wait_until_all_granted};
 use crate::campaign::ground::{Ground, MEMBERS_MAX, client_node};
 use crate::campaign::languages::Languages;
 use crate::campaign::network::{HUB, Link};
@@ -25,7 +25,7 @@ pub(super) const STEP_PREFIX: &str = "== ";
 /// Number of client processes. Every other one uses a single address.
 pub(super) const HOLDERS: usize = 4;
 /// The first this many holders are on the minority side of a partition.
-pub(super) const HOLDERS_APART: usize = 2;
+pub(super) const MINORITY_HOLDERS: usize = 2;
 const HOLDER_LEASE: Duration = Duration::from_secs(4);
 /// Outlasts a holder's lease.
 const PARTITION: Duration = Duration::from_secs(5);
@@ -33,21 +33,21 @@ const PARTITION: Duration = Duration::from_secs(5);
 const DOWNTIME: Duration = Duration::from_secs(1);
 pub(super) const POLL: Duration = Duration::from_millis(500);
 /// Words that must not appear in a member's log.
-const BAD_WORDS: [&str; 3] = ["panicked at", "this is a bug", "committed entries are lost"];
+const FORBIDDEN_LOG_PHRASES: [&str; 3] = ["panicked at", "this is a bug", "committed entries are lost"];
 
 /// How far the upgrade from the earlier version has progressed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(super) enum UpgradeStage {
     Earlier,
     /// The members run the current version, but can still be rolled back.
     Trial,
     Current,
 }
 
-impl Stage {
+impl UpgradeStage {
     /// The directory that contains the members' binaries.
     pub(super) fn version(self) -> &'static str {
-        if self == Stage::Earlier { "earlier" } else { "current" }
+        if self == UpgradeStage::Earlier { "earlier" } else { "current" }
     }
 }
 
@@ -61,7 +61,7 @@ pub(super) struct Sequence {
     /// The most recently provisioned host.
     pub(super) last_host: u8,
     pub(super) mode: Durability,
-    pub(super) stage: Stage,
+    pub(super) stage: UpgradeStage,
     /// The settings that were changed on all members, with their TOML values.
     pub(super) settings: BTreeMap<&'static str, &'static str>,
     /// The marks in the operator's backup file, if there is one.
@@ -69,7 +69,7 @@ pub(super) struct Sequence {
     pub(super) keepers: Keepers,
     holders: BTreeMap<usize, Client>,
     started_holders: u64,
-    books: Books,
+    books: SharedReports,
 }
 
 impl Sequence {
@@ -81,13 +81,13 @@ impl Sequence {
             members: Vec::new(),
             last_host: 0,
             mode: Durability::Nvm,
-            stage: Stage::Current,
+            stage: UpgradeStage::Current,
             settings: BTreeMap::new(),
             backup: None,
             keepers: Keepers::default(),
             holders: BTreeMap::new(),
             started_holders: 0,
-            books: Books::default(),
+            books: SharedReports::default(),
         }
     }
 
@@ -108,7 +108,7 @@ impl Sequence {
     /// The answer depends only on the earlier steps, so a seed always gives the same sequence.
     fn allows(&self, Step { action, number }: Step) -> bool {
         let size = self.members.len();
-        let is_upgraded = self.stage != Stage::Earlier;
+        let is_upgraded = self.stage != UpgradeStage::Earlier;
         // A restore rejects modes that keep the log in memory, so a mistake would also require changing the mode.
         let allows_mistakes = is_upgraded && size >= 3 && !self.has_log_in_memory();
         match action {
@@ -125,7 +125,7 @@ impl Sequence {
             Action::RevertSetting => !self.settings.is_empty(),
             Action::ChangeMode => is_upgraded && size >= 3,
             Action::Upgrade => !is_upgraded,
-            Action::GoBack | Action::FinishUpgrade => self.stage == Stage::Trial,
+            Action::GoBack | Action::FinishUpgrade => self.stage == UpgradeStage::Trial,
             Action::Restore => is_upgraded,
             Action::RestoreFile => is_upgraded && self.backup.is_some(),
             Action::RestoreCutOff => is_upgraded && size >= 3,
@@ -161,16 +161,16 @@ impl Sequence {
             Action::RevertSetting => self.revert_setting().await,
             Action::ChangeMode => self.change_mode(number).await,
             Action::Renew => self.renew().await,
-            Action::Upgrade => self.change_version(Stage::Trial).await,
-            Action::GoBack => self.change_version(Stage::Earlier).await,
+            Action::Upgrade => self.change_version(UpgradeStage::Trial).await,
+            Action::GoBack => self.change_version(UpgradeStage::Earlier).await,
             Action::FinishUpgrade => self.finish_upgrade().await,
             Action::BackUp => self.back_up(number).await,
             Action::Restore => self.restore(number).await,
             Action::RestoreFile => self.restore_file(number).await,
             Action::RestoreCutOff => self.restore_cut_off(number).await,
             Action::RestoreElsewhere => self.restore_elsewhere(number).await,
-            Action::RestoreBeside => self.restore_beside(number, false).await,
-            Action::RestoreBesideUnseen => self.restore_beside(number, true).await,
+            Action::RestoreBeside => self.restore_beside_live_cluster(number, false).await,
+            Action::RestoreBesideUnseen => self.restore_beside_live_cluster(number, true).await,
             Action::RestoreTooEarly => self.restore_too_early(number).await,
             Action::RestoreTwice => self.restore_twice(number).await,
             Action::RestoreAndReturn => self.restore_and_return(number).await,
@@ -179,7 +179,7 @@ impl Sequence {
             Action::Kill => crash(&[self.member(number)]).await,
             Action::KillAll => crash(&self.members).await,
             Action::Partition => {
-                self.set_apart(&self.minority(self.member(number)));
+                self.partition_off(&self.minority(self.member(number)));
                 sleep(PARTITION).await;
                 self.heal();
                 Ok(())
@@ -188,7 +188,7 @@ impl Sequence {
     }
 
     /// Checks that the cluster stays available with any one member down. A smaller cluster first grows to three.
-    pub(super) async fn lose_each_member(&mut self) -> Checked<()> {
+    pub(super) async fn check_survives_each_member_down(&mut self) -> Checked<()> {
         if self.members.is_empty() {
             return wrong("the sequence has no setup: begin it with setup:3, for example");
         }
@@ -215,7 +215,7 @@ impl Sequence {
             self.books.check().await.or_else(|failure| wrong(format!("the checker refuses the history: {failure}")))?;
         note(&format!("the history has {operations} operations"));
         for (host, log) in site::logs() {
-            if let Some(line) = log.lines().find(|line| BAD_WORDS.iter().any(|word| line.contains(word))) {
+            if let Some(line) = log.lines().find(|line| FORBIDDEN_LOG_PHRASES.iter().any(|word| line.contains(word))) {
                 return wrong(format!("a member logs a fault: host {host}: {line}"));
             }
         }
@@ -230,7 +230,7 @@ impl Sequence {
 
     pub(super) async fn check_service(&mut self) -> Checked<()> {
         let holders: Vec<u64> = self.holders.values().map(Client::number).collect();
-        tokio::try_join!(self.keepers.check(), all_are_granted(&self.books, &holders)).map(drop)
+        tokio::try_join!(self.keepers.check(), wait_until_all_granted(&self.books, &holders)).map(drop)
     }
 
     pub(super) async fn await_sync(&self) -> Checked<()> {
@@ -240,7 +240,7 @@ impl Sequence {
     /// Starts or restarts this many holders.
     pub(super) async fn start_holders(&mut self, count: usize) -> Checked<()> {
         for slot in 0..count {
-            let crew = Crew {
+            let crew = ClientConfig {
                 program: std::env::current_exe()?,
                 endpoints: endpoints(PORT),
                 forwarding_ports: if slot % 2 == 1 { endpoints(FORWARD_PORT) } else { Vec::new() },
@@ -262,11 +262,11 @@ impl Sequence {
     }
 
     /// Cuts these members and the first holders off from all other machines.
-    pub(super) fn set_apart(&self, members: &[Member]) {
-        note(&format!("members {} are cut off", commas(members.iter().map(|member| member.id))));
+    pub(super) fn partition_off(&self, members: &[Member]) {
+        note(&format!("members {} are cut off", join_with_commas(members.iter().map(|member| member.id))));
         let hosts: Vec<u8> = (1..=HOSTS).collect();
         let clients: Vec<u8> = (0..HOLDERS).map(client_node).chain([HUB]).collect();
-        let is_apart = |node| members.iter().any(|it| it.host == node) || clients[..HOLDERS_APART].contains(&node);
+        let is_apart = |node| members.iter().any(|it| it.host == node) || clients[..MINORITY_HOLDERS].contains(&node);
         let nodes = Nodes { members: &hosts, clients: &clients };
         let cut = Link { cut: true, ..Link::default() };
         let shape = nodes.with(cut, |from, to| is_apart(from) != is_apart(to));
@@ -296,14 +296,16 @@ impl Sequence {
     }
 
     /// The value of `--cluster`.
-    pub(super) fn list(&self) -> String {
+    pub(super) fn cluster_flag_value(&self) -> String {
         let suffix = |member: &Member| if member.is_witness { "/witness" } else { "" };
-        commas(self.members.iter().map(|member| format!("{}={}{}", member.id, member.endpoint(), suffix(member))))
+        join_with_commas(
+            self.members.iter().map(|member| format!("{}={}{}", member.id, member.endpoint(), suffix(member))),
+        )
     }
 
     /// See [`super::manual::commands`].
     pub(super) fn commands(&self, page: &str, words: &str, member: Member) -> Checked<String> {
-        super::manual::commands(page, words, member, &self.list())
+        super::manual::commands(page, words, member, &self.cluster_flag_value())
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use rsm::Durability;
 
-use super::sequence::{Sequence, Stage, systemctl_all, view_of};
+use super::sequence::{Sequence, UpgradeStage, systemctl_all, view_of};
 use super::site::{Member, run};
 use crate::lab::Checked;
 
@@ -14,7 +14,7 @@ const SETTINGS: [(&str, &str); 4] =
     [("network-threads", "2"), ("log-format", "\"json\""), ("history-mib", "0"), ("listen", "\"0.0.0.0:7101\"")];
 const CHECK_CONFIG: &str = "sudo -u plumeria lock-server check-config /etc/plumeria/plumeria.toml";
 /// A member with an outdated log waits about half this long for its neighbour's copy.
-const REFUSAL: Duration = Duration::from_secs(10);
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Directory {
@@ -61,7 +61,7 @@ impl Sequence {
         self.members.iter().try_for_each(|member| member.configure("previous-durability", None))
     }
 
-    pub(super) async fn change_version(&mut self, stage: Stage) -> Checked<()> {
+    pub(super) async fn change_version(&mut self, stage: UpgradeStage) -> Checked<()> {
         self.stage = stage;
         for member in self.primary_last().await? {
             member.install(stage.version()).await?;
@@ -72,7 +72,7 @@ impl Sequence {
     }
 
     pub(super) async fn finish_upgrade(&mut self) -> Checked<()> {
-        self.stage = Stage::Current;
+        self.stage = UpgradeStage::Current;
         run("lockctl upgrade --yes").await.map(drop)
     }
 
@@ -93,7 +93,7 @@ impl Sequence {
         }
         self.check_service().await?;
         self.move_all_at_once(directory).await?;
-        join_all(self.members.iter().map(|member| member.ends_within(REFUSAL))).await;
+        join_all(self.members.iter().map(|member| member.exits_within(REJECTION_TIMEOUT))).await;
         if run("lockctl status").await.is_ok() {
             self.check_service().await?;
         }
@@ -115,7 +115,7 @@ impl Sequence {
         let member = &mut self.members[index];
         let removal = member.run("echo rm -rf $(ls -dt /dev/shm/* 2> /dev/null | head -n 1)").await?;
         member.systemctl("stop").await?;
-        switch(member, directory).await?;
+        toggle_directory(member, directory).await?;
         member.systemctl("start").await?;
         self.await_sync().await.map(|()| removal)
     }
@@ -123,7 +123,7 @@ impl Sequence {
     async fn move_all_at_once(&mut self, directory: Directory) -> Checked<()> {
         systemctl_all(&self.members, "kill").await?;
         for member in &mut self.members {
-            switch(member, directory).await?;
+            toggle_directory(member, directory).await?;
         }
         systemctl_all(&self.members, "start").await
     }
@@ -150,7 +150,7 @@ impl Sequence {
 }
 
 /// Switches a stopped member between a directory's default path and an alternative one.
-async fn switch(member: &mut Member, directory: Directory) -> Checked<()> {
+async fn toggle_directory(member: &mut Member, directory: Directory) -> Checked<()> {
     if directory == Directory::Memory {
         member.has_moved_memory ^= true;
         return member.configure("memory-dir", member.has_moved_memory.then_some("\"/dev/shm/moved\""));

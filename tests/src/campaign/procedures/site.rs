@@ -59,7 +59,7 @@ impl Member {
     }
 
     /// Waits for the member's process to exit on its own. Returns false on timeout.
-    pub(super) async fn ends_within(self, time: Duration) -> bool {
+    pub(super) async fn exits_within(self, time: Duration) -> bool {
         run(&format!("flock -s -w {} host-{}/running true", time.as_secs(), self.host)).await.is_ok()
     }
 

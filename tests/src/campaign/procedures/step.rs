@@ -10,7 +10,7 @@ use clap::ValueEnum;
 use crate::simulator::dice::Dice;
 
 /// Sequences in which two correct procedures can interfere with each other, and sequences that contain a mistake.
-pub(super) const FIXED: [(&str, &str); 9] = [
+pub(super) const FIXED_SEQUENCES: [(&str, &str); 9] = [
     // Restoring on a host that lists three of five members must not create two clusters.
     ("restore-after-growth", "setup:3,grow-only,grow-only,restore-cut-off"),
     // A restore must not take a member's former address from an earlier cluster's backup file.
@@ -30,7 +30,7 @@ pub(super) const FIXED: [(&str, &str); 9] = [
     ("restore-on-new-hosts", "setup:3,back-up,restore-elsewhere"),
 ];
 /// Upper bound for a step's number. It is divisible by every cluster size.
-pub(super) const NUMBERS: u64 = 60;
+pub(super) const STEP_NUMBER_LIMIT: u64 = 60;
 
 /// What a step does. The choices for the setup come first, then the procedures, then the faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -126,7 +126,10 @@ impl Step {
         use Action::{GoBack, Kill, Partition, RestoreFile, RevertSetting, Setup, Shrink, Upgrade};
         let all = Action::value_variants().iter().copied().filter(|action| *action > Setup);
         let again = [Upgrade, Upgrade, Upgrade, GoBack, GoBack, RestoreFile, RevertSetting, Shrink, Kill, Partition];
-        Step { action: *dice.pick(&all.chain(again).collect::<Vec<_>>()), number: dice.below(NUMBERS) as usize }
+        Step {
+            action: *dice.pick(&all.chain(again).collect::<Vec<_>>()),
+            number: dice.below(STEP_NUMBER_LIMIT) as usize,
+        }
     }
 }
 
@@ -147,6 +150,6 @@ impl FromStr for Step {
 }
 
 /// Joins the items with commas.
-pub(super) fn commas(items: impl IntoIterator<Item = impl ToString>) -> String {
+pub(super) fn join_with_commas(items: impl IntoIterator<Item = impl ToString>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",")
 }

@@ -164,7 +164,7 @@ async fn take_snapshot(cluster: &Cluster, id: u64) -> Checked<()> {
 async fn crash(cluster: &mut Cluster, id: u64, crash: Crash) -> Checked<()> {
     cluster.settle(&views(1..=u64::MAX, cluster.live())).await?;
     if cluster.durability() == Durability::Ring {
-        cluster.await_guards().await?;
+        cluster.await_mirrors().await?;
     }
     cluster.stop(id, Blow::Kill).await?;
     if crash == Crash::Host {

@@ -110,10 +110,10 @@ pub enum CertainViolation {
 pub fn check_certain(history: &History, view: View) -> Result<(), CertainViolation> {
     for (lock, operations) in history.locks() {
         let grants = LockGrants::new(lock, view, operations);
-        grants.overlap_only_where_shared()?;
-        grants.have_rising_tokens()?;
-        grants.were_granted_to_be_released()?;
-        grants.end_with_their_sessions()?;
+        grants.check_no_conflicting_overlap()?;
+        grants.check_tokens_increase()?;
+        grants.check_releases_have_grants()?;
+        grants.check_grants_end_with_sessions()?;
     }
     Ok(())
 }
@@ -150,7 +150,7 @@ impl<'a> LockGrants<'a> {
         LockGrants { lock, view, voided: voided.collect(), grants, operations }
     }
 
-    fn overlap_only_where_shared(&self) -> Result<(), CertainViolation> {
+    fn check_no_conflicting_overlap(&self) -> Result<(), CertainViolation> {
         let mut holds = self.holds();
         holds.sort_by_key(|hold| hold.from);
         let mut exclusive: Option<Hold<'_>> = None;
@@ -208,12 +208,12 @@ impl<'a> LockGrants<'a> {
         holds
     }
 
-    fn have_rising_tokens(&self) -> Result<(), CertainViolation> {
+    fn check_tokens_increase(&self) -> Result<(), CertainViolation> {
         let mut by_call: Vec<_> = self.grants.iter().filter(|grant| !self.voided.contains(&grant.token)).collect();
         let mut returned = by_call.clone().into_iter().peekable();
         by_call.sort_by_key(|grant| grant.operation.called);
-        let mut any = Highest::default();
-        let mut exclusive = Highest::default();
+        let mut any = HighestTokens::default();
+        let mut exclusive = HighestTokens::default();
         let mut own = BTreeMap::new();
         for grant in by_call {
             let session = grant.operation.session;
@@ -245,7 +245,7 @@ impl<'a> LockGrants<'a> {
         Ok(())
     }
 
-    fn were_granted_to_be_released(&self) -> Result<(), CertainViolation> {
+    fn check_releases_have_grants(&self) -> Result<(), CertainViolation> {
         let mut left: BTreeMap<(u64, u64), u64> = BTreeMap::new();
         for grant in &self.grants {
             *left.entry((grant.operation.session, grant.token)).or_default() += 1;
@@ -272,7 +272,7 @@ impl<'a> LockGrants<'a> {
         Ok(())
     }
 
-    fn end_with_their_sessions(&self) -> Result<(), CertainViolation> {
+    fn check_grants_end_with_sessions(&self) -> Result<(), CertainViolation> {
         let mut ends = BTreeMap::new();
         for end in self.operations.iter().filter(|operation| operation.action == Action::Expire) {
             if let Some((returned, _)) = end.returned {
@@ -317,12 +317,12 @@ struct Hold<'a> {
 
 /// The highest token, and the highest token from a different session.
 #[derive(Debug, Default)]
-struct Highest {
+struct HighestTokens {
     first: Option<(u64, u64)>,
     of_another: Option<u64>,
 }
 
-impl Highest {
+impl HighestTokens {
     fn raise(&mut self, session: u64, token: u64) {
         match self.first {
             Some((holder, first)) if holder == session => self.first = Some((session, first.max(token))),

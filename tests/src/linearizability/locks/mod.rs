@@ -49,7 +49,7 @@ pub use specification::View;
 pub use starts::Start;
 pub use transfers::{Claim, Transfer};
 
-use super::search::{self, seek};
+use super::search::{self, find_valid_order};
 use specification::Placed;
 
 /// Why a history is invalid or undecided.
@@ -91,7 +91,7 @@ pub fn check(history: &History, view: View) -> Result<(), Violation> {
 pub fn check_order(history: &History, view: View) -> Result<(), Violation> {
     for (name, operations) in history.locks() {
         let placed = Placed::all(operations, view);
-        seek(&format!("lock {name:?}"), Placed::start(&placed), &placed)?;
+        find_valid_order(&format!("lock {name:?}"), Placed::start(&placed), &placed)?;
     }
     Ok(())
 }

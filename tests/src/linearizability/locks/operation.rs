@@ -264,10 +264,10 @@ impl History {
         for (job, starts) in other.starts {
             self.starts.entry(job).or_default().extend(starts);
         }
-        for (lock, transfer) in each(&other.transfers) {
+        for (lock, transfer) in named_items(&other.transfers) {
             self.add_transfer(lock, transfer);
         }
-        for (lock, claim) in each(&other.claims) {
+        for (lock, claim) in named_items(&other.claims) {
             self.add_claim(lock, claim);
         }
         self.ends.extend(other.ends);
@@ -302,11 +302,14 @@ impl History {
         for (lock, operation) in on_locks.chain(self.ends.iter().map(|end| (None, end))) {
             write_line(to, &Line { lock: lock.cloned(), operation: operation.clone() })?;
         }
-        each(&self.guarantees).try_for_each(|(lock, guarantee)| write_line(to, &GuaranteeLine { lock, guarantee }))?;
-        each(&self.permits).try_for_each(|(semaphore, permit)| write_line(to, &PermitLine { semaphore, permit }))?;
-        each(&self.starts).try_for_each(|(job, start)| write_line(to, &StartLine { job, start }))?;
-        each(&self.transfers).try_for_each(|(lock, transfer)| write_line(to, &TransferLine { lock, transfer }))?;
-        each(&self.claims).try_for_each(|(lock, claim)| write_line(to, &ClaimLine { lock, claim }))?;
+        named_items(&self.guarantees)
+            .try_for_each(|(lock, guarantee)| write_line(to, &GuaranteeLine { lock, guarantee }))?;
+        named_items(&self.permits)
+            .try_for_each(|(semaphore, permit)| write_line(to, &PermitLine { semaphore, permit }))?;
+        named_items(&self.starts).try_for_each(|(job, start)| write_line(to, &StartLine { job, start }))?;
+        named_items(&self.transfers)
+            .try_for_each(|(lock, transfer)| write_line(to, &TransferLine { lock, transfer }))?;
+        named_items(&self.claims).try_for_each(|(lock, claim)| write_line(to, &ClaimLine { lock, claim }))?;
         to.flush()
     }
 
@@ -345,7 +348,7 @@ impl History {
 }
 
 /// Each item with its name.
-fn each<T: Copy>(by_name: &BTreeMap<String, Vec<T>>) -> impl Iterator<Item = (String, T)> {
+fn named_items<T: Copy>(by_name: &BTreeMap<String, Vec<T>>) -> impl Iterator<Item = (String, T)> {
     by_name.iter().flat_map(|(name, all)| all.iter().map(move |one| (name.clone(), *one)))
 }
 

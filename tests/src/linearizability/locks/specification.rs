@@ -170,10 +170,10 @@ impl Sought for Placed<'_> {
             Action::Downgrade { token } => after.downgrade(*session, token, answer),
             Action::Expire => after.expire(*session, self.matters_later),
             Action::ForceRelease { token, now } => after.force_release(token, now, answer, self.view),
-            Action::Inspect => after.is_held_by(answer, self.view),
+            Action::Inspect => after.holders_match(answer, self.view),
         };
         if let Some(token) = self.answered_token() {
-            after.has_come(token);
+            after.mark_placed(token);
         }
         fits.then_some(after)
     }
@@ -182,7 +182,7 @@ impl Sought for Placed<'_> {
         match (self.operation.action, &self.operation.returned) {
             (Action::Acquire { mode }, Some((_, Answer::Granted { token }))) => {
                 let session = self.operation.session;
-                let is_above = self.may_be_void || state.is_above(session, mode, *token, self.view);
+                let is_above = self.may_be_void || state.is_token_high_enough(session, mode, *token, self.view);
                 state.ended.contains(&session) || !is_above
             }
             _ => false,
@@ -218,7 +218,7 @@ impl State {
     fn begin_grant(&mut self, session: u64, mode: Mode, token: u64) -> bool {
         let exclusive = mode == Mode::Exclusive;
         let holds = self.uses.get(&session).is_some_and(|own| !own.forced);
-        let is_late = self.ended.contains(&session) || !self.is_above(session, mode, token, View::Service);
+        let is_late = self.ended.contains(&session) || !self.is_token_high_enough(session, mode, token, View::Service);
         if is_late || holds || !self.admits(session, exclusive) {
             return false;
         }
@@ -237,7 +237,7 @@ impl State {
         if self.voided.contains(&token) {
             return true;
         }
-        if !self.is_above(session, mode, token, View::Users) || !self.admits(session, exclusive) {
+        if !self.is_token_high_enough(session, mode, token, View::Users) || !self.admits(session, exclusive) {
             return false;
         }
         match self.uses.get_mut(&session) {
@@ -252,7 +252,7 @@ impl State {
     }
 
     /// One of the expected operations on this grant has been placed.
-    fn has_come(&mut self, token: u64) {
+    fn mark_placed(&mut self, token: u64) {
         let Some(to_come) = self.to_come.get_mut(&token) else { return };
         *to_come -= 1;
         if *to_come == 0 {
@@ -262,7 +262,7 @@ impl State {
     }
 
     /// Whether the token is as high as the rules require. If not, it is too low in all later states as well.
-    fn is_above(&self, session: u64, mode: Mode, token: u64, view: View) -> bool {
+    fn is_token_high_enough(&self, session: u64, mode: Mode, token: u64, view: View) -> bool {
         let last = self.last.get(&session).copied().unwrap_or(0);
         match (view, mode) {
             (View::Service, _) if token == 0 => true,
@@ -380,7 +380,7 @@ impl State {
     }
 
     /// Whether these are the holders. In a history of users, cached locks may also be listed.
-    fn is_held_by(&self, answer: Option<&Answer>, view: View) -> bool {
+    fn holders_match(&self, answer: Option<&Answer>, view: View) -> bool {
         let Some(Answer::Holders(listed)) = answer else { return answer.is_none() };
         let is_listed = |session: &u64, held: &Use| {
             listed.iter().any(|(other, token, mode)| {

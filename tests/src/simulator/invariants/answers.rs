@@ -6,7 +6,7 @@ use crate::simulator::workload::register::{CommandId, Register};
 
 impl Invariants {
     /// The highest op that clients know of. Any command sent from now on must come after it.
-    pub(crate) fn horizon(&self) -> u64 {
+    pub(crate) fn highest_known_op(&self) -> u64 {
         self.answered
     }
 
@@ -33,7 +33,7 @@ impl Invariants {
     }
 
     /// Records that a client received an answer.
-    pub(crate) fn heard(&mut self, answer: &[u8]) {
+    pub(crate) fn note_answer(&mut self, answer: &[u8]) {
         self.answered = self.answered.max(Register::peek(answer).map_or(0, |state| state.op));
     }
 }

@@ -9,11 +9,11 @@ use crate::simulator::trace::brief_view;
 impl Invariants {
     /// Checks a commit viewstamp that a member reported, and executes the newly committed entries.
     pub(crate) fn committed(&mut self, who: Identity, run: Run, entered: Option<&View>, commit: Viewstamp) -> Check {
-        if commit.op <= self.ledger.top().op {
+        if commit.op <= self.ledger.last_committed().op {
             if self.ledger.is_committed(commit) {
                 return Ok(());
             }
-            let detail = format!("{} says {commit}, but {} was committed", who.member, self.ledger.top());
+            let detail = format!("{} says {commit}, but {} was committed", who.member, self.ledger.last_committed());
             return Err(Violation::new("committed entries never change", detail));
         }
         let wrong = |rule, what: &str| Err(Violation::new(rule, format!("{commit} by {}: {what}", who.member)));
@@ -59,7 +59,7 @@ impl Invariants {
                 }
             }
         }
-        reference.take_fresh();
+        reference.take_executed();
         self.ledger.end(reference);
         Ok(())
     }

@@ -9,7 +9,7 @@ use crate::simulator::image::Image;
 impl Invariants {
     /// Checks an acknowledgement against the contents of the mirror's memory. A mirror in a later view is not checked,
     /// because it may have truncated those entries.
-    pub(crate) fn is_guarded(&self, who: Identity, message: &Message, guard: &Image) -> Check {
+    pub(crate) fn check_ack_is_mirrored(&self, who: Identity, message: &Message, guard: &Image) -> Check {
         let Message::Ack { view, verified, .. } = message else { return Ok(()) };
         let counts = verified.view == *view;
         if !counts || guard.view() > *view || guard.covers(*verified) {

@@ -5,7 +5,7 @@ use rsm::{Identity, Viewstamp};
 
 use super::{Check, Invariants, Violation};
 use crate::simulator::image::Image;
-use crate::simulator::machine::{Executed, Parted};
+use crate::simulator::machine::{Executed, MultipartResults};
 
 impl Invariants {
     /// All replicas execute the same history, and only committed ops.
@@ -20,7 +20,7 @@ impl Invariants {
     }
 
     /// Each op is executed after its predecessor, once per run.
-    pub(crate) fn in_order(&self, who: Identity, disorder: Option<(u64, u64)>) -> Check {
+    pub(crate) fn check_execution_order(&self, who: Identity, disorder: Option<(u64, u64)>) -> Check {
         disorder.map_or(Ok(()), |(last, then)| {
             let detail = format!("member {}: op {then} after op {last}", who.member);
             Err(Violation::new("ops are executed in order, once", detail))
@@ -28,7 +28,7 @@ impl Invariants {
     }
 
     /// A snapshot taken in parts is the state at its op, even if other ops were executed between the parts.
-    pub(crate) fn parted(&mut self, who: Identity, parted: Parted) -> Check {
+    pub(crate) fn check_multipart_snapshot(&mut self, who: Identity, parted: MultipartResults) -> Check {
         self.counters.add("snapshots overtaken by ops", parted.overtaken);
         parted.torn.map_or(Ok(()), |op| {
             let detail = format!("member {}: the parts of the snapshot at op {op}", who.member);
@@ -37,7 +37,7 @@ impl Invariants {
     }
 
     /// A snapshot is a state of the common history.
-    pub(crate) fn snapshot_is_history(&self, viewstamp: Viewstamp, state: &[u8]) -> Check {
+    pub(crate) fn check_snapshot_in_history(&self, viewstamp: Viewstamp, state: &[u8]) -> Check {
         // A witness's snapshot is just a mark, with no state (S13).
         if state.is_empty() && self.ledger.is_committed(viewstamp) {
             return Ok(());
@@ -51,7 +51,7 @@ impl Invariants {
     }
 
     /// A truncation never removes a committed entry.
-    pub(super) fn no_committed_entry_goes(&self, before: &Image, op: u64) -> Check {
+    pub(super) fn check_no_committed_truncated(&self, before: &Image, op: u64) -> Check {
         let gone = before.entries.iter().rev().take_while(|entry| entry.viewstamp.op > op);
         match gone.map(|entry| entry.viewstamp).find(|viewstamp| self.ledger.is_committed(*viewstamp)) {
             Some(gone) => Err(Violation::new("committed entries never change", format!("{gone} is truncated"))),

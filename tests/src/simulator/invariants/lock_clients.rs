@@ -14,7 +14,7 @@ const CALLBACK_GRACE_NS: u64 = 200_000_000;
 
 /// What the checks have observed of one session.
 #[derive(Debug)]
-pub(crate) struct Conduct {
+pub(crate) struct ObservedSession {
     flushes: bool,
     limits: CacheLimits,
     /// Grants that have been used since their last flush, and whether exclusively. A reader has nothing to flush before
@@ -28,7 +28,7 @@ pub(crate) struct Conduct {
 
 /// Expected state of a lock after some notices.
 #[derive(Debug)]
-pub(crate) enum Owed {
+pub(crate) enum ExpectedState {
     /// The client releases the lock, because it knows of no such grant.
     Return(LockName),
     /// The lock stays cached, because the notice concerns an earlier grant.
@@ -37,11 +37,11 @@ pub(crate) enum Owed {
     Yield { name: LockName, is_revoked: bool },
 }
 
-impl Conduct {
+impl ObservedSession {
     pub(crate) fn new(flushes: bool, limits: CacheLimits) -> Self {
         let unflushed = BTreeMap::new();
         let wanted = BTreeMap::new();
-        Conduct { flushes, limits, unflushed, wanted, dead_callback_ns: None }
+        ObservedSession { flushes, limits, unflushed, wanted, dead_callback_ns: None }
     }
 
     /// Whether the client may evict a cached lock on its own, because it has too many locks or this one has been idle
@@ -67,7 +67,7 @@ impl Conduct {
     }
 
     /// Handles a keep-alive answer that lists all notices. Any revoke that it does not repeat is over.
-    pub(crate) fn has_only(&mut self, notices: &[Notice]) {
+    pub(crate) fn retain_revokes(&mut self, notices: &[Notice]) {
         self.wanted.retain(|(wanted, of), _| {
             notices.iter().any(|it| matches!(it, Notice::Revoke { name, token, .. } if (name, token) == (wanted, of)))
         });
@@ -132,10 +132,10 @@ impl Conduct {
 impl Invariants {
     /// Requesting a lock set ends any earlier grants of its locks, so the client must have flushed them first. The
     /// exception is a grant that this same request has already produced.
-    pub(crate) fn sets_are_of_what_was_given_back(
+    pub(crate) fn sets_include_no_unflushed_lock(
         &self,
         session: &SimulatedClient,
-        conduct: &Conduct,
+        conduct: &ObservedSession,
         submission: &Submission,
     ) -> Check {
         for Request { number, command } in &submission.requests {
@@ -154,13 +154,13 @@ impl Invariants {
     }
 
     /// Computes what the client must do about notices that it is about to receive.
-    pub(crate) fn owed(
+    pub(crate) fn expected_reactions(
         &self,
         session: &SimulatedClient,
-        conduct: &mut Conduct,
+        conduct: &mut ObservedSession,
         notices: &[Notice],
         now_ns: u64,
-    ) -> Vec<Owed> {
+    ) -> Vec<ExpectedState> {
         if session.stage() != Stage::Open {
             return Vec::new();
         }
@@ -181,12 +181,12 @@ impl Invariants {
                     let may_evict = conduct.may_evict(session.lock_count() + notices.len(), last_used_ns, now_ns);
                     let name = name.clone();
                     if is_wanted {
-                        Some(Owed::Yield { name, is_revoked })
+                        Some(ExpectedState::Yield { name, is_revoked })
                     } else {
-                        (!may_evict).then_some(Owed::Nothing(name))
+                        (!may_evict).then_some(ExpectedState::Nothing(name))
                     }
                 }
-                None | Some((_, true, _)) => Some(Owed::Return(name.clone())),
+                None | Some((_, true, _)) => Some(ExpectedState::Return(name.clone())),
                 Some(_) => None,
             });
         }
@@ -206,10 +206,10 @@ impl Invariants {
 
 /// Checks the client's obligations after it has received the notices. `kept_alive_ns` is the boot-clock time if they
 /// arrived in the answer to a keep-alive, and `None` if they arrived as notices.
-pub(crate) fn is_paid(
+pub(crate) fn check_obligations(
     session: &SimulatedClient,
-    conduct: &mut Conduct,
-    owed: Vec<Owed>,
+    conduct: &mut ObservedSession,
+    owed: Vec<ExpectedState>,
     kept_alive_ns: Option<u64>,
 ) -> Check {
     if session.stage() != Stage::Open {
@@ -218,15 +218,15 @@ pub(crate) fn is_paid(
     for owed in owed {
         let is_idle = |name| session.look(name, CachedLock::is_idle).unwrap_or(false);
         match &owed {
-            Owed::Return(name) if session.look(name, CachedLock::is_unknown).unwrap_or(true) => {
+            ExpectedState::Return(name) if session.look(name, CachedLock::is_unknown).unwrap_or(true) => {
                 let detail = format!("session {}: {name}", session.id());
                 return Err(Violation::new("unknown grants are released", detail));
             }
-            Owed::Nothing(name) if !is_idle(name) => {
+            ExpectedState::Nothing(name) if !is_idle(name) => {
                 let detail = format!("session {}: {name}", session.id());
                 return Err(Violation::new("a revoke affects only the grant that it names", detail));
             }
-            Owed::Yield { name, is_revoked } if !is_idle(name) => {
+            ExpectedState::Yield { name, is_revoked } if !is_idle(name) => {
                 if let Some(now_ns) = kept_alive_ns
                     && *is_revoked
                 {

@@ -9,7 +9,7 @@ use lock_server::machine::{Op, Reply};
 use super::lock_truth::Seen;
 use super::{Check, Invariants, Violation, ensure};
 
-const KEEPS: &str = "an evicted session keeps what it has until its lease ends";
+const EVICTED_KEEPS_LOCKS: &str = "an evicted session keeps what it has until its lease ends";
 
 impl Invariants {
     /// Checks the answer to an `Evict`. One op can only end a limited number of waits, but simulated sessions stay
@@ -35,11 +35,11 @@ impl Invariants {
                 // A session that was evicted earlier may have lost its recovery. No effect reports that until the
                 // recovery is assigned to another session, so its entry in `turns` may be stale.
                 let recovers = turns.any(|(to, _)| to == session) && !truth.evicted.contains(&session);
-                ensure(!(holds || recovers || truth.permits.has_holder(session)), KEEPS, detail)?;
+                ensure(!(holds || recovers || truth.permits.has_holder(session)), EVICTED_KEEPS_LOCKS, detail)?;
             }
             Evicted::Ending { .. } => {
                 truth.evicted.insert(session);
-                truth.ends_waits_of(session);
+                truth.remove_waits_of(session);
                 truth.permits.end_waits(|(of, _)| of == session);
                 self.counters.hit("sessions evicted until their lease ends");
             }
@@ -63,7 +63,7 @@ impl Invariants {
         };
         ensure(!is_served, "an evicted session is not served", detail)?;
         let may_end = matches!(op, Op::Tick { .. } | Op::Evict { .. });
-        ensure(may_end || evicted.iter().all(|session| seen.machine.lives(*session)), KEEPS, detail)
+        ensure(may_end || evicted.iter().all(|session| seen.machine.lives(*session)), EVICTED_KEEPS_LOCKS, detail)
     }
 
     /// Checks that a session chosen for a lock, a permit or a recovery has not been evicted.
@@ -88,7 +88,7 @@ impl Invariants {
             Outcome::Gone if !is_granted => {
                 let waits = truth.waiting(request.command.name(), session, request.number).is_some();
                 self.counters.add("waits withdrawn", u64::from(waits));
-                truth.leaves_all_queues(session, request.number);
+                truth.remove_from_all_queues(session, request.number);
                 truth.permits.end_waits(|of| of == acquire);
             }
             _ => {

@@ -62,7 +62,7 @@ impl HeldGrants {
     }
 
     /// Records that the session says it does not hold this lock.
-    pub(super) fn is_let_go(&mut self, session: SessionId, name: &LockName) {
+    pub(super) fn note_not_held(&mut self, session: SessionId, name: &LockName) {
         self.remove(session, name);
         self.unconfirmed.remove(&(session, name.clone()));
     }
@@ -77,7 +77,7 @@ impl HeldGrants {
     }
 
     /// During a sweep, unblocks the locks whose time is up.
-    fn end_withholding(&mut self, time_us: u64) {
+    fn unblock_expired(&mut self, time_us: u64) {
         for holders in self.held.values_mut() {
             holders.retain(|_, held_grant| held_grant.withheld_until_us.is_none_or(|until_us| until_us > time_us));
         }
@@ -85,7 +85,7 @@ impl HeldGrants {
     }
 
     /// Whether the session has an unconfirmed forced release.
-    fn is_to_confirm(&self, session: SessionId) -> bool {
+    fn has_unconfirmed_force(&self, session: SessionId) -> bool {
         self.unconfirmed.keys().any(|(of, _)| *of == session)
     }
 
@@ -97,7 +97,7 @@ impl HeldGrants {
 
 impl Invariants {
     /// A release ends exactly the grant that it refers to, and so does an upgrade. A cancelled acquire holds nothing.
-    pub(super) fn gives_back(
+    pub(super) fn check_release(
         &mut self,
         seen: &Seen<'_>,
         session: SessionId,
@@ -165,7 +165,7 @@ impl Invariants {
     }
 
     /// No other session may hold the lock in a conflicting mode. A blocked lock still counts as held.
-    pub(super) fn grant_fits(&mut self, grant: &Granted) -> Check {
+    pub(super) fn check_grant_compatible(&mut self, grant: &Granted) -> Check {
         let holders = self.locks.held_grants.held.entry(grant.name.clone()).or_default();
         let in_the_way = holders.iter().find(|(session, held_grant)| {
             **session != grant.session && !(grant.mode == Mode::Shared && held_grant.mode == Mode::Shared)
@@ -220,7 +220,7 @@ impl Invariants {
     ) -> Check {
         let held_grants = &self.locks.held_grants;
         let renewed = keep_alives.iter().map(|(session, _)| *session).filter(|it| !self.locks.evicted.contains(it));
-        let mut unconfirmed = renewed.filter(|session| held_grants.is_to_confirm(*session));
+        let mut unconfirmed = renewed.filter(|session| held_grants.has_unconfirmed_force(*session));
         match unconfirmed.find(|session| self.locks.sessions.contains_key(session) && !notified.contains(session)) {
             Some(session) => {
                 let detail = format!("session {session} is not among {notified:?}");
@@ -235,7 +235,7 @@ impl Invariants {
         let Ok(Reply::TickedForced { forced, .. }) = Reply::decode(reply) else { return Ok(()) };
         let is_force = |notice: &Notice| matches!(notice, Notice::Forced { .. });
         for (session, notices) in sessions.iter().zip(sent) {
-            let owes = forced.contains(session) && self.locks.held_grants.is_to_confirm(*session);
+            let owes = forced.contains(session) && self.locks.held_grants.has_unconfirmed_force(*session);
             if owes && !notices.iter().any(is_force) {
                 let detail = format!("session {session} gets {notices:?}");
                 return Err(Violation::new("a session learns of a forced release until it confirms", detail));
@@ -246,11 +246,11 @@ impl Invariants {
 
     pub(super) fn swept(&mut self, seen: &Seen<'_>) {
         let time_us = seen.machine.service_time_us();
-        self.locks.held_grants.end_withholding(time_us);
+        self.locks.held_grants.unblock_expired(time_us);
     }
 
     /// A revoke refers to a grant that its session holds.
-    pub(super) fn revokes_name_grants(&self, seen: &Seen<'_>) -> Check {
+    pub(super) fn revokes_match_grants(&self, seen: &Seen<'_>) -> Check {
         for effect in &seen.effects {
             let Effect::Revoke { revoke, .. } = effect else { continue };
             let lives = self.locks.sessions.contains_key(&revoke.session);

@@ -33,7 +33,7 @@ struct Guard {
 
 impl LockHistory {
     /// Records whether a user that holds a lock may use it now.
-    fn sees(
+    fn note_guard_validity(
         &mut self,
         now: u64,
         (client, user): (usize, usize),
@@ -94,7 +94,7 @@ impl LockHistory {
 
 impl World {
     /// Records a client's guards after one of its steps.
-    pub(crate) fn look_at_guards(&mut self, client: usize) {
+    pub(crate) fn record_guards(&mut self, client: usize) {
         let now = self.now;
         let it = &self.locks.clients[client];
         let seen = &mut self.invariants.locks.history;
@@ -106,7 +106,13 @@ impl World {
             for (user, state) in it.users.iter().enumerate() {
                 for (name, grant) in state.guards() {
                     let is_valid = !opened.session.valid_for(name, grant, clocks).is_zero();
-                    seen.sees(now, (client, user), opened.session.id(), (name, self.mutation.shown(grant)), is_valid);
+                    seen.note_guard_validity(
+                        now,
+                        (client, user),
+                        opened.session.id(),
+                        (name, self.mutation.shown(grant)),
+                        is_valid,
+                    );
                 }
             }
         }
@@ -115,7 +121,7 @@ impl World {
     }
 
     /// Records that the service ended a session.
-    pub(super) fn session_is_history(&mut self, session: SessionId) {
+    pub(super) fn note_session_ended(&mut self, session: SessionId) {
         // Such a session's client can still create guards from its cache.
         if self.invariants.locks.held_grants.voided_sessions.contains(&session) {
             return;
@@ -173,7 +179,7 @@ mod tests {
         for (client, span) in [(0, 10..=first_until), (1, 20..=40)] {
             for now in span.step_by(5) {
                 let session = SessionId(client as u64 + 1);
-                seen.sees(now, (client, 0), session, (&name, grant(client)), true);
+                seen.note_guard_validity(now, (client, 0), session, (&name, grant(client)), true);
             }
         }
         for client in 0..2 {

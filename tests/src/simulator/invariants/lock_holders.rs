@@ -68,13 +68,13 @@ impl World {
     pub(crate) fn check_ended_sessions(&mut self) -> Check {
         self.note_ended_grants();
         for session in std::mem::take(&mut self.invariants.locks.ended) {
-            self.no_guard_of(session)?;
-            self.session_is_history(session);
+            self.check_no_valid_guard(session)?;
+            self.note_session_ended(session);
         }
         Ok(())
     }
 
-    fn no_guard_of(&self, session: SessionId) -> Check {
+    fn check_no_valid_guard(&self, session: SessionId) -> Check {
         let Some(client) = self.locks.clients.iter().position(|client| client.session() == Some(session)) else {
             return Ok(());
         };

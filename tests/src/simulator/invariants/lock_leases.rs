@@ -12,7 +12,7 @@ use lock_protocol::{LEASE_MAX, RequestNumber, SessionId};
 use lock_server::machine::level;
 
 use super::lock_grants::cap_us;
-use super::lock_truth::{LockTruth, Seen};
+use super::lock_truth::{LockModel, Seen};
 use super::{Check, Invariants, Violation};
 use crate::simulator::dice::MILLION;
 use crate::simulator::world::World;
@@ -94,7 +94,7 @@ impl Invariants {
 
     /// Accounts for the time that a tick added. No session loses more than its own cap.
     fn postpone(&mut self, added_us: u64) {
-        let LockTruth { leases, held_grants, permits, retained, .. } = &mut self.locks;
+        let LockModel { leases, held_grants, permits, retained, .. } = &mut self.locks;
         let excess_us = |lease_us| added_us.saturating_sub(cap_us(lease_us));
         for lease in leases.of.values_mut().filter(|lease| excess_us(lease.length_us) > 0) {
             lease.deadline_us += excess_us(lease.length_us);
@@ -102,7 +102,7 @@ impl Invariants {
         }
         let grants = held_grants.held.values_mut().flatten();
         let blocked = grants.filter_map(|(session, grant)| Some((*session, grant.withheld_until_us.as_mut()?)));
-        for (session, until_us) in blocked.chain(permits.blocked_ends()) {
+        for (session, until_us) in blocked.chain(permits.unblock_times()) {
             *until_us += excess_us(leases.lease_us(session));
         }
         retained.postpone(added_us);

@@ -8,7 +8,7 @@ use super::{Check, Invariants, Violation};
 impl Invariants {
     /// No session is granted a lock while an earlier live session is still waiting for it. Several shared requests may
     /// be granted together. A shared lock set that is also waiting for other locks only blocks exclusive requests.
-    pub(super) fn in_order_of_arrival(&mut self, granted: &[Granted]) -> Check {
+    pub(super) fn check_fifo_order(&mut self, granted: &[Granted]) -> Check {
         for grant in granted {
             let Some(queue) = self.locks.queues.get(&grant.name) else { continue };
             let before = queue.iter().take_while(|waiter| !waiter.is_of(grant));

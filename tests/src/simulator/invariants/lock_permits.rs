@@ -32,7 +32,7 @@ struct Permit {
 
 /// What the checks remember about permits.
 #[derive(Debug, Default)]
-pub(crate) struct PermitTruth {
+pub(crate) struct PermitModel {
     /// The permits of live sessions, keyed by the op that requested them.
     permits: BTreeMap<FencingToken, Permit>,
     executed: BTreeSet<Acquire>,
@@ -41,7 +41,7 @@ pub(crate) struct PermitTruth {
     voided: BTreeSet<FencingToken>,
 }
 
-impl PermitTruth {
+impl PermitModel {
     /// Whether no live session holds or is waiting for a permit.
     pub(crate) fn is_empty(&self) -> bool {
         self.permits.is_empty()
@@ -75,7 +75,7 @@ impl PermitTruth {
     }
 
     /// When each blocked permit is unblocked, with its session.
-    pub(super) fn blocked_ends(&mut self) -> impl Iterator<Item = (SessionId, &mut u64)> {
+    pub(super) fn unblock_times(&mut self) -> impl Iterator<Item = (SessionId, &mut u64)> {
         self.permits.values_mut().filter_map(|permit| Some((permit.acquire.0, permit.blocked_until_us.as_mut()?)))
     }
 

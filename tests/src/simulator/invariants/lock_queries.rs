@@ -11,12 +11,14 @@ impl Invariants {
         let is_right = match (query, answer) {
             (Query::Locks { prefix, after, limit }, QueryAnswer::Locks { entries, more }) => {
                 self.counters.add("entries on pages", entries.len() as u64);
-                self.is_page(prefix, after.as_ref(), *limit, entries, *more)
+                self.is_correct_page(prefix, after.as_ref(), *limit, entries, *more)
             }
-            (Query::Inspect { name }, QueryAnswer::Inspect(entry)) => entry.name == *name && self.is_entry(entry),
-            (Query::Forced { name }, QueryAnswer::Forced(forced)) => self.are_forced(name, forced),
+            (Query::Inspect { name }, QueryAnswer::Inspect(entry)) => {
+                entry.name == *name && self.is_correct_entry(entry)
+            }
+            (Query::Forced { name }, QueryAnswer::Forced(forced)) => self.forced_grants_match(name, forced),
             (Query::Kept { after, limit }, QueryAnswer::Kept { entries, more }) => {
-                self.is_page_of_the_dead(*after, *limit, entries, *more)
+                self.is_correct_dead_sessions_page(*after, *limit, entries, *more)
             }
             _ => false,
         };
@@ -28,7 +30,14 @@ impl Invariants {
     }
 
     /// Locks of dead sessions may be listed until they are swept.
-    fn is_page(&self, prefix: &str, after: Option<&LockName>, limit: u32, entries: &[LockEntry], more: bool) -> bool {
+    fn is_correct_page(
+        &self,
+        prefix: &str,
+        after: Option<&LockName>,
+        limit: u32,
+        entries: &[LockEntry],
+        more: bool,
+    ) -> bool {
         let ascends = entries.is_sorted_by(|one, next| one.name < next.name);
         let fits = |name: &LockName| name.as_str().starts_with(prefix) && after.is_none_or(|after| name > after);
         let is_left_out = |name: &LockName| !entries.iter().any(|entry| entry.name == *name);
@@ -36,11 +45,11 @@ impl Invariants {
         let mut known = self.locks.held_grants.held.keys().filter(|name| fits(name) && is_covered(name));
         ascends
             && entries.len() <= limit.max(1) as usize
-            && entries.iter().all(|entry| fits(&entry.name) && self.is_entry(entry))
+            && entries.iter().all(|entry| fits(&entry.name) && self.is_correct_entry(entry))
             && !known.any(is_left_out)
     }
 
-    fn is_entry(&self, entry: &LockEntry) -> bool {
+    fn is_correct_entry(&self, entry: &LockEntry) -> bool {
         let lives = |session: &SessionId| self.locks.sessions.contains_key(session);
         let holders = entry.holders.iter().filter(|holder| lives(&holder.session));
         let mut shown: Vec<_> = holders.map(|holder| (holder.session, holder.token, holder.mode)).collect();
@@ -52,7 +61,7 @@ impl Invariants {
             && waiters.eq(queue.map(|waiting| waiting.session))
     }
 
-    fn are_forced(&self, name: &LockName, forced: &[ForcedGrant]) -> bool {
+    fn forced_grants_match(&self, name: &LockName, forced: &[ForcedGrant]) -> bool {
         let held = self.locks.held_grants.held.get(name).into_iter().flatten();
         let withheld =
             held.filter(|(_, held_grant)| held_grant.withheld_until_us.is_some()).map(|(session, _)| *session);

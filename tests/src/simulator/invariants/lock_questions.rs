@@ -33,7 +33,7 @@ impl World {
 
         let is_used = keys.into_iter().any(|key| !session.valid_for(&name, key, clocks).is_zero());
         let question = Question { number, session: session.id(), name, mode };
-        let says_yes = self.mutation.says_in_use(session, clocks, &question);
+        let says_yes = self.mutation.reports_in_use(session, clocks, &question);
         let is_right = if says_yes { is_used || may_have_part_of_set } else { !is_used };
         if !is_right {
             let detail = format!("client {client} answers {says_yes} to {question:?}");

@@ -11,7 +11,7 @@ use super::lock_truth::Seen;
 use super::{Check, Invariants, ensure};
 
 /// Lock entries charged for a place in a queue, and for a permit.
-const PLACE_ENTRIES: u64 = 4;
+const QUEUE_ENTRIES: u64 = 4;
 /// Lock entries charged for a parked lock.
 const PARKED_ENTRIES: u64 = 8;
 /// Lock entries charged for a short value.
@@ -71,7 +71,7 @@ impl Invariants {
     }
 
     /// Checks a transfer or claim. Call this before [`Invariants::quotas_hold`].
-    pub(super) fn entries_stay_within(&self, seen: &Seen<'_>, session: SessionId, quota: Option<u64>) -> Check {
+    pub(super) fn check_entry_quota(&self, seen: &Seen<'_>, session: SessionId, quota: Option<u64>) -> Check {
         let Quotas { owners, used, .. } = &self.locks.quotas;
         let (Some(owner), Some(quota)) = (owners.get(&session).filter(|owner| !owner.is_empty()), quota) else {
             return Ok(());
@@ -134,14 +134,14 @@ impl Invariants {
                     Command::AcquireAll { set } => set.len() as u64,
                     _ => 0,
                 };
-                entries(session, quota, places * PLACE_ENTRIES, "acquires refused by a quota")
+                entries(session, quota, places * QUEUE_ENTRIES, "acquires refused by a quota")
             }
             _ => None,
         }
     }
 
     /// Each owner's usage is the sum of what its sessions hold, plus its marks.
-    pub(super) fn use_is_counted(&self, seen: &Seen<'_>) -> Check {
+    pub(super) fn check_usage_totals(&self, seen: &Seen<'_>) -> Check {
         const RULE: &str = "an owner is charged for exactly what it has";
         let truth = &self.locks;
         if truth.quotas.owners.is_empty() {
@@ -158,7 +158,7 @@ impl Invariants {
             let held = locks.iter().flat_map(|lock| &lock.holders).filter(|held| held.holder.session == session);
             let held: u64 = held.map(|held| 1 + u64::from(held.value.is_some()) * VALUE_ENTRIES).sum();
             let waits = truth.queues.values().flatten().filter(|waiting| waiting.session == session).count();
-            let entries = held + (waits + truth.permits.count_of(session)) as u64 * PLACE_ENTRIES;
+            let entries = held + (waits + truth.permits.count_of(session)) as u64 * QUEUE_ENTRIES;
             let is_parking = truth.parkings.contains_key(&session);
             let entries = if is_parking { PARKED_ENTRIES } else { entries };
             let is_right = owned.lock_entries == entries || !truth.sessions.contains_key(&session);

@@ -92,7 +92,7 @@ impl Invariants {
     }
 
     /// A dead session loses its recovery rights.
-    pub(super) fn turns_end_with(&mut self, session: SessionId) {
+    pub(super) fn drop_recovery_rights(&mut self, session: SessionId) {
         for dead in self.locks.retained.dead.values_mut() {
             dead.turn = dead.turn.filter(|(to, _)| *to != session);
         }

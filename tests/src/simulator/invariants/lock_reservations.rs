@@ -27,10 +27,10 @@ const BORROW: &str = "a reserved lock is held by its reservation or by one of it
 
 /// What these checks remember.
 #[derive(Debug, Default)]
-pub(crate) struct ReservationTruth {
+pub(crate) struct ReservationModel {
     /// The true time at which each command was first sent, in µs.
     sent: BTreeMap<Vec<u8>, u64>,
-    live: BTreeMap<SessionId, Live>,
+    live: BTreeMap<SessionId, LiveReservation>,
     /// The identity and holder of each borrower and each waiting reservation request, even after its session has ended.
     borrowers: BTreeMap<SessionId, (String, String)>,
     takers: BTreeMap<SessionId, (String, String)>,
@@ -48,7 +48,7 @@ pub(crate) struct ReservationTruth {
 
 /// A reservation that has not ended. Times are true time in µs.
 #[derive(Debug)]
-struct Live {
+struct LiveReservation {
     /// Its entry after the previous op.
     listed: Reservation,
     term_until: u64,
@@ -65,7 +65,7 @@ enum End {
     Now,
 }
 
-impl ReservationTruth {
+impl ReservationModel {
     pub(crate) fn note_sent(&mut self, op: &Op, now: u64) {
         self.sent.entry(op.encode()).or_insert(now);
     }
@@ -90,18 +90,18 @@ impl ReservationTruth {
             None => self.locks.get(&freed.name).iter().flat_map(|lock| &lock.waiters).map(|it| it.session).collect(),
         };
         self.obsolete.extend(self.answered.iter().filter(|(_, got)| **got == id).map(|(taker, _)| *taker));
-        self.obsolete.extend(waiters.into_iter().filter(|waiter| is_of(self.takers.get(waiter), freed)));
+        self.obsolete.extend(waiters.into_iter().filter(|waiter| belongs_to(self.takers.get(waiter), freed)));
     }
 }
 
 /// Whether the reservation has this identity and holder.
-fn is_of(agent: Option<&(String, String)>, reservation: &Reservation) -> bool {
+fn belongs_to(agent: Option<&(String, String)>, reservation: &Reservation) -> bool {
     agent.is_some_and(|(owner, holder)| *owner == reservation.identity && *holder == reservation.holder)
 }
 
 impl Invariants {
     /// Checks a newly committed op in a run with reservations.
-    pub(super) fn seen_with_reservations(&mut self, seen: &Seen<'_>) -> Check {
+    pub(super) fn check_reservation_op(&mut self, seen: &Seen<'_>) -> Check {
         let mut rule = TERM;
         match (Op::decode(seen.command), Reply::decode(seen.reply)) {
             (Ok(op), Ok(_)) if op.level() < level::TRANSFERS => self.note_ordinary_op(seen, &op)?,
@@ -115,7 +115,7 @@ impl Invariants {
             _ => return Err(Violation::new("ops and replies decode", format!("op {}", seen.op))),
         }
         self.reservations_end_in_time(seen, rule)?;
-        self.holders_change_rightly(seen)?;
+        self.check_holder_changes(seen)?;
         self.reserved_locks_are_held(seen)?;
         self.reserved_permits_are_held(seen)?;
         let is_refunded = seen.machine.has_sessions() || seen.machine.usage(None).all(|it| it.1.lock_entries == 0);
@@ -182,7 +182,9 @@ impl Invariants {
         ensure(is_obsolete == (*answer == ReservationAnswer::Gone), REPEAT, detail)?;
         self.counters.add("reservations freed during a waiting take", u64::from(is_obsolete));
         let fits = |it: &Reservation| {
-            is_of(Some(&caller), it) && take.names.contains(&it.name) && it.permit.is_some() == take.permit.is_some()
+            belongs_to(Some(&caller), it)
+                && take.names.contains(&it.name)
+                && it.permit.is_some() == take.permit.is_some()
         };
         let own = truth.live.values().filter(|it| it.end == End::AfterTerm && fits(&it.listed));
         let own: Vec<_> = own.map(|it| it.listed.id).collect();
@@ -217,8 +219,12 @@ impl Invariants {
             let time_us = time.as_micros() * u128::from(MILLION) / u128::from(rate);
             u64::try_from(time_us).map_or(u64::MAX, |time_us| sent + time_us)
         };
-        let new =
-            Live { listed: reserved.reservation.clone(), term_until: 0, guaranteed_until: 0, end: End::AfterTerm };
+        let new = LiveReservation {
+            listed: reserved.reservation.clone(),
+            term_until: 0,
+            guaranteed_until: 0,
+            end: End::AfterTerm,
+        };
         let live = truth.live.entry(reserved.reservation.id).or_insert(new);
         live.term_until = live.term_until.max(until(term.duration()));
         live.guaranteed_until =
@@ -261,7 +267,7 @@ impl Invariants {
     }
 
     /// Checks the grants of all sessions.
-    fn holders_change_rightly(&mut self, seen: &Seen<'_>) -> Check {
+    fn check_holder_changes(&mut self, seen: &Seen<'_>) -> Check {
         let all = Query::Locks { prefix: String::new(), after: None, limit: u32::MAX };
         let QueryAnswer::Locks { entries, .. } = seen.machine.on_read(&all) else { unreachable!("a page of locks") };
         let before = std::mem::take(&mut self.locks.reservations.locks);
@@ -287,13 +293,13 @@ impl Invariants {
 
     fn reserved_locks_are_held(&self, seen: &Seen<'_>) -> Check {
         let truth = &self.locks.reservations;
-        for Live { listed, end, .. } in truth.live.values().filter(|live| live.listed.permit.is_none()) {
+        for LiveReservation { listed, end, .. } in truth.live.values().filter(|live| live.listed.permit.is_none()) {
             let lock = truth.locks.get(&listed.name);
             let detail = || format!("op {}: {listed:?} has {lock:?}", seen.op);
             let Some(([holder], waiters)) = lock.map(|lock| (&lock.holders[..], &lock.waiters)) else {
                 return Err(Violation::new(BORROW, detail()));
             };
-            let borrows = |session| is_of(truth.borrowers.get(&session), listed);
+            let borrows = |session| belongs_to(truth.borrowers.get(&session), listed);
             let is_at_home = holder.session == listed.id;
             ensure(holder.mode == Mode::Exclusive && (is_at_home || borrows(holder.session)), BORROW, detail)?;
             let is_ending = *end != End::AfterTerm || waiters.iter().any(|it| truth.rivals.contains(&it.session));

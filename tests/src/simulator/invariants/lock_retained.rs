@@ -20,12 +20,12 @@ use super::{Check, Invariants, Violation};
 pub(crate) struct Retained {
     /// The options of live sessions that set any.
     pub(super) options: BTreeMap<SessionId, SessionOptions>,
-    pub(super) dead: BTreeMap<SessionId, Dead>,
+    pub(super) dead: BTreeMap<SessionId, RetainingSession>,
 }
 
 /// A session that died with exclusive locks.
 #[derive(Debug)]
-pub(super) struct Dead {
+pub(super) struct RetainingSession {
     /// The group that must recover it, until it has done so.
     pub(super) group: Option<GroupName>,
     /// End of its lock delay in service time, in µs.
@@ -39,7 +39,7 @@ pub(super) struct Dead {
     pub(super) last: Option<RecoveryToken>,
 }
 
-impl Dead {
+impl RetainingSession {
     fn is_due(&self, time_us: u64) -> bool {
         self.group.is_none() && self.delay_until_us <= time_us
     }
@@ -81,7 +81,7 @@ impl Retained {
 
 impl Invariants {
     /// Records that a session ended while holding these exclusive locks.
-    pub(super) fn note_kept(
+    pub(super) fn note_retained(
         &mut self,
         op: &Op,
         session: SessionId,
@@ -111,13 +111,13 @@ impl Invariants {
         self.counters.add("locks retained for a lock delay", if delay_us > 0 { exclusive } else { 0 });
         if exclusive > 0 && (group.is_some() || delay_us > 0) {
             let delay_until_us = time_us + delay_us + cut_us;
-            let dead = Dead { group, delay_until_us, lease_us, locks: held, turn: None, last: None };
+            let dead = RetainingSession { group, delay_until_us, lease_us, locks: held, turn: None, last: None };
             self.locks.retained.dead.insert(session, dead);
         }
     }
 
     /// A lock that is granted must not be retained by a dead session.
-    pub(super) fn grant_waits_for_what_the_dead_left(&self, seen: &Seen<'_>, grant: &Granted) -> Check {
+    pub(super) fn grant_waits_for_retained_locks(&self, seen: &Seen<'_>, grant: &Granted) -> Check {
         let time_us = seen.machine.service_time_us();
         let mut kept = self.locks.retained.dead.iter().filter(|(_, dead)| dead.locks.contains_key(&grant.name));
         match kept.find(|(_, dead)| !dead.is_due(time_us)) {
@@ -134,7 +134,12 @@ impl Invariants {
     }
 
     /// An operator frees one retained lock and no other.
-    pub(super) fn kept_forced(&mut self, name: &LockName, token: FencingToken, ended: &[ForcedGrant]) -> Check {
+    pub(super) fn retained_lock_forced(
+        &mut self,
+        name: &LockName,
+        token: FencingToken,
+        ended: &[ForcedGrant],
+    ) -> Check {
         let dead = self.locks.retained.dead.iter_mut().filter(|(_, dead)| dead.locks.get(name) == Some(&token));
         let mut meant = Vec::new();
         for (session, dead) in dead {
@@ -160,7 +165,7 @@ impl Invariants {
     }
 
     /// A page of dead sessions lists each one that retains a lock, in order.
-    pub(super) fn is_page_of_the_dead(
+    pub(super) fn is_correct_dead_sessions_page(
         &self,
         after: Option<SessionId>,
         limit: u32,
@@ -168,7 +173,8 @@ impl Invariants {
         more: bool,
     ) -> bool {
         let is_covered = |session: &SessionId| !more || entries.last().is_some_and(|last| *session <= last.session);
-        let keeps = |(session, dead): &(&SessionId, &Dead)| after < Some(**session) && !dead.locks.is_empty();
+        let keeps =
+            |(session, dead): &(&SessionId, &RetainingSession)| after < Some(**session) && !dead.locks.is_empty();
         let mut keeping = self.locks.retained.dead.iter().filter(keeps).map(|(session, _)| session);
         entries.is_sorted_by(|one, next| one.session < next.session)
             && entries.len() <= limit.max(1) as usize

@@ -7,7 +7,7 @@
 
 use lock_protocol::{BeginRun, EndRun, FencingToken, LockName, Marked, Mode, RunOutcome, SetMark};
 
-use super::lock_truth::{LockTruth, Seen};
+use super::lock_truth::{LockModel, Seen};
 use super::{Check, Invariants, ensure};
 
 const DELETES: &str = "a deletion removes exactly the marks that it names";
@@ -36,7 +36,7 @@ impl LatestRun {
     }
 }
 
-impl LockTruth {
+impl LockModel {
     fn has_lock(&self, attempt: &SetMark) -> bool {
         let grant = self.held_grants.of(attempt.session, &attempt.name);
         grant.is_some_and(|it| (it.token, it.mode, it.withheld_until_us) == (attempt.token, Mode::Exclusive, None))

@@ -6,7 +6,7 @@ use super::lock_truth::{Granted, Seen};
 use super::{Check, Invariants, Violation};
 
 impl Invariants {
-    pub(super) fn grant_is_to_the_living(&self, grant: &Granted) -> Check {
+    pub(super) fn grant_is_to_a_live_session(&self, grant: &Granted) -> Check {
         if self.locks.sessions.contains_key(&grant.session) {
             return Ok(());
         }
@@ -14,7 +14,7 @@ impl Invariants {
     }
 
     /// Called after the last sweep. Dead sessions hold only their retained locks and wait for nothing.
-    pub(super) fn nothing_of_the_dead(&self, seen: &Seen<'_>) -> Check {
+    pub(super) fn dead_sessions_are_swept(&self, seen: &Seen<'_>) -> Check {
         let time_us = seen.machine.service_time_us();
         for name in self.locks.last_token.keys() {
             let QueryAnswer::Inspect(entry) = seen.machine.on_read(&Query::Inspect { name: name.clone() }) else {

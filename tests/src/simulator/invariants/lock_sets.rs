@@ -24,11 +24,11 @@ impl Invariants {
         };
         self.locks.sets.insert((session, acquire), set.clone());
         for (name, _) in set.iter() {
-            self.locks.held_grants.is_let_go(session, name);
+            self.locks.held_grants.note_not_held(session, name);
             let queue = self.locks.queues.get(name).into_iter().flatten();
             let waits = queue.filter(|waiting| waiting.session == session).map(|waiting| waiting.acquire);
             for acquire in waits.collect::<Vec<_>>() {
-                self.locks.leaves_all_queues(session, acquire);
+                self.locks.remove_from_all_queues(session, acquire);
             }
         }
         match token {
@@ -61,7 +61,7 @@ impl Invariants {
 
     /// A grant for one lock in a set comes with grants for all of them. While a session is waiting for a set, it is not
     /// granted any of its locks individually.
-    pub(super) fn sets_are_whole(&mut self, granted: &[Granted]) -> Check {
+    pub(super) fn sets_are_granted_atomically(&mut self, granted: &[Granted]) -> Check {
         for grant in granted {
             let queue = self.locks.queues.get(&grant.name).into_iter().flatten();
             if let Some(waiting) =

@@ -9,7 +9,7 @@ use super::lock_truth::{Granted, Seen};
 use super::{Check, Invariants, Violation, ensure};
 
 /// A raise ignores any floor at or above this value.
-const FLOOR_END: u64 = 1 << 52;
+const FLOOR_LIMIT: u64 = 1 << 52;
 
 impl Invariants {
     /// Checks and returns the number that the machine assigned to the op at this log position.
@@ -18,7 +18,7 @@ impl Invariants {
         let op = Op::decode(command).ok();
         if let Some(Op::RaiseTokens { floor } | Op::EnableLevel10 { floor: Some(floor) }) = op {
             self.counters.hit(match floor {
-                FLOOR_END.. => "raises by a clock beyond the limit",
+                FLOOR_LIMIT.. => "raises by a clock beyond the limit",
                 _ if floor <= number => "raises by a slow clock",
                 _ => {
                     number = floor;

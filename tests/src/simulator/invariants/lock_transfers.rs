@@ -40,7 +40,7 @@ impl Invariants {
             format!("{request:?} of {session}: {outcome:?}")
         })?;
         if is_new && is_forced && *outcome == Outcome::NotHeld {
-            truth.held_grants.is_let_go(session, name);
+            truth.held_grants.note_not_held(session, name);
         }
         if parks {
             self.counters.hit("locks parked");
@@ -80,7 +80,7 @@ impl Invariants {
                     truth.queues.get(name).into_iter().flatten().find(|it| it.session == session).copied()
                 {
                     self.counters.hit("locks claimed by a waiting session");
-                    truth.leaves_all_queues(session, own.acquire);
+                    truth.remove_from_all_queues(session, own.acquire);
                 }
                 let first = Waiting { session, acquire: request.number, mode: Mode::Exclusive, is_set: false };
                 truth.queues.entry(name.clone()).or_default().insert(0, first);

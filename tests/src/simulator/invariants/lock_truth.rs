@@ -15,14 +15,14 @@ use lock_server::machine::{Effect, Machine, Op, Reply, level};
 use super::lock_grants::HeldGrants;
 use super::lock_history::LockHistory;
 use super::lock_leases::Leases;
-use super::lock_permits::PermitTruth;
+use super::lock_permits::PermitModel;
 use super::lock_quotas::Quotas;
 use super::lock_recovery::HooksEnded;
-use super::lock_reservations::ReservationTruth;
+use super::lock_reservations::ReservationModel;
 use super::lock_retained::Retained;
 use super::lock_runs::LatestRun;
 use super::lock_transfers::Parking;
-use super::lock_watches::WatchTruth;
+use super::lock_watches::WatchModel;
 use super::{Check, Invariants, Run, Violation, ensure};
 use crate::simulator::variants::name_of;
 
@@ -66,7 +66,7 @@ impl Waiting {
 
 /// Everything that the lock service checks remember.
 #[derive(Debug, Default)]
-pub(crate) struct LockTruth {
+pub(crate) struct LockModel {
     /// The highest rate of any clock, in millionths.
     pub(crate) rate_max: u64,
     /// Live sessions, with their nonces.
@@ -102,21 +102,21 @@ pub(crate) struct LockTruth {
     pub(crate) retained: Retained,
     pub(super) hooks_ended: HooksEnded,
     pub(crate) leases: Leases,
-    pub(super) watches: WatchTruth,
-    pub(crate) permits: PermitTruth,
+    pub(super) watches: WatchModel,
+    pub(crate) permits: PermitModel,
     pub(super) quotas: Quotas,
-    pub(crate) reservations: ReservationTruth,
+    pub(crate) reservations: ReservationModel,
     pub(super) runs: BTreeMap<LockName, LatestRun>,
 }
 
-impl LockTruth {
+impl LockModel {
     /// The waiter with this request.
     pub(super) fn waiting(&self, name: &LockName, session: SessionId, acquire: RequestNumber) -> Option<&Waiting> {
         self.queues.get(name)?.iter().find(|it| (it.session, it.acquire) == (session, acquire))
     }
 
     /// Removes the session from every lock's queue.
-    pub(super) fn ends_waits_of(&mut self, session: SessionId) {
+    pub(super) fn remove_waits_of(&mut self, session: SessionId) {
         for queue in self.queues.values_mut() {
             queue.retain(|waiter| waiter.session != session);
         }
@@ -124,7 +124,7 @@ impl LockTruth {
     }
 
     /// Removes the request from all queues.
-    pub(super) fn leaves_all_queues(&mut self, session: SessionId, acquire: RequestNumber) {
+    pub(super) fn remove_from_all_queues(&mut self, session: SessionId, acquire: RequestNumber) {
         self.sets.remove(&(session, acquire));
         for queue in self.queues.values_mut() {
             queue.retain(|it| (it.session, it.acquire) != (session, acquire));
@@ -136,7 +136,7 @@ impl Invariants {
     /// Checks a newly committed op.
     pub(crate) fn seen(&mut self, seen: &Seen<'_>) -> Check {
         if self.ledger.has_reservations() {
-            return self.seen_with_reservations(seen);
+            return self.check_reservation_op(seen);
         }
         let mut op = Op::decode(seen.command);
         let mut is_timed = false;
@@ -149,12 +149,12 @@ impl Invariants {
             op = Ok(match (added, Reply::decode(seen.reply)) {
                 (Op::BeginRunAt { run, owner, quota, .. }, _) => Op::BeginRun { run, owner, quota },
                 (Op::Transfer { session, floor, request, digest, within_ms, quota }, Ok(Reply::Outcome(outcome))) => {
-                    self.entries_stay_within(seen, session, quota)?;
+                    self.check_entry_quota(seen, session, quota)?;
                     self.transferred(seen, session, &request, (digest, within_ms), &outcome)?;
                     Op::Request { session, floor, request }
                 }
                 (Op::Claim { session, floor, request, digest, quota }, Ok(Reply::Outcome(outcome))) => {
-                    self.entries_stay_within(seen, session, quota)?;
+                    self.check_entry_quota(seen, session, quota)?;
                     self.claimed(seen, session, &request, digest, &outcome)?;
                     Op::Request { session, floor, request }
                 }
@@ -211,7 +211,7 @@ impl Invariants {
             }
             (Op::SetParent(nesting), Reply::Recorded(is_recorded)) => self.nested(seen, *nesting, *is_recorded)?,
             (Op::Request { session, request, .. }, Reply::Outcome(outcome)) => {
-                self.gives_back(seen, *session, request.number, &request.command, outcome)?;
+                self.check_release(seen, *session, request.number, &request.command, outcome)?;
                 self.note_set(seen, *session, request.number, &request.command, outcome, &mut granted)?;
                 self.note_request(seen, *session, request.number, &request.command, outcome, &mut granted);
             }
@@ -230,7 +230,7 @@ impl Invariants {
                 self.swept(seen);
                 self.locks.permits.swept(seen.machine.service_time_us());
                 if !more {
-                    self.nothing_of_the_dead(seen)?;
+                    self.dead_sessions_are_swept(seen)?;
                     self.locks.retained.forget_swept(seen.machine.service_time_us());
                 }
             }
@@ -241,11 +241,11 @@ impl Invariants {
                 ended.iter().try_for_each(|grant| self.parking_forced(seen, grant.session))?;
             }
             (Op::ForceRelease(force), Reply::Refused(_)) => self.force_refused(&force.name, force.token, true)?,
-            (Op::ForceKept { name, token }, Reply::Forced(ended)) => self.kept_forced(name, *token, ended)?,
+            (Op::ForceKept { name, token }, Reply::Forced(ended)) => self.retained_lock_forced(name, *token, ended)?,
             (Op::Recovery(report), Reply::Recovery(answer)) => self.recovery_reported(seen, report, *answer)?,
             _ => {}
         }
-        self.note_ends(seen.machine, &op);
+        self.note_ended_sessions(seen.machine, &op);
         if let Op::Tick { keep_alives, .. } = &op {
             let notified = if let Reply::TickedForced { forced, .. } = &reply { forced.as_slice() } else { &[] };
             self.forces_are_reported(keep_alives, notified)?;
@@ -255,9 +255,9 @@ impl Invariants {
         self.permits_granted(seen)?;
         self.jobs_show_their_runs(seen)?;
         if matches!(op, Op::Tick { .. }) {
-            self.use_is_counted(seen)?;
+            self.check_usage_totals(seen)?;
         }
-        self.revokes_name_grants(seen)
+        self.revokes_match_grants(seen)
     }
 
     fn nested(&self, seen: &Seen<'_>, nesting: Nesting, is_recorded: bool) -> Check {
@@ -302,17 +302,17 @@ impl Invariants {
 
     fn check_grants(&mut self, seen: &Seen<'_>, granted: &[Granted]) -> Check {
         granted.iter().try_for_each(|grant| self.chosen_is_not_evicted(grant.session, "a lock"))?;
-        self.in_order_of_arrival(granted)?;
-        self.sets_are_whole(granted)?;
+        self.check_fifo_order(granted)?;
+        self.sets_are_granted_atomically(granted)?;
         self.locks.new_grants.extend_from_slice(granted);
         for grant in granted {
             self.counters.hit("grants");
             self.grant_has_a_new_token(seen, grant)?;
             self.grant_is_the_first_for_its_request(grant)?;
             self.grant_was_not_cancelled(grant)?;
-            self.grant_is_to_the_living(grant)?;
-            self.grant_fits(grant)?;
-            self.grant_waits_for_what_the_dead_left(seen, grant)?;
+            self.grant_is_to_a_live_session(grant)?;
+            self.check_grant_compatible(grant)?;
+            self.grant_waits_for_retained_locks(seen, grant)?;
             self.holders_agree(seen, &grant.name)?;
             let before = self.locks.last_holder.insert(grant.name.clone(), grant.session);
             if before.is_some_and(|before| before != grant.session) {
@@ -369,7 +369,7 @@ impl Invariants {
             }
             self.locks.cancelled.insert((session, *acquire));
             if self.locks.waiting(name, session, *acquire).is_some() {
-                self.locks.leaves_all_queues(session, *acquire);
+                self.locks.remove_from_all_queues(session, *acquire);
             }
         }
         if matches!(command, Command::Acquire { .. }) && self.locks.cancelled.contains(&(session, number)) {
@@ -383,7 +383,7 @@ impl Invariants {
 
     /// Removes the sessions that this op ended, along with their grants and waiters, and records which locks they
     /// retain.
-    fn note_ends(&mut self, machine: &Machine, op: &Op) {
+    fn note_ended_sessions(&mut self, machine: &Machine, op: &Op) {
         let ended: Vec<SessionId> = self.locks.sessions.keys().copied().filter(|it| !machine.lives(*it)).collect();
         for session in &ended {
             let is_unclaimed = matches!(op, Op::Tick { .. }) && self.locks.parkings.contains_key(session);
@@ -391,13 +391,13 @@ impl Invariants {
             self.locks.sessions.remove(session);
             let times = (machine.service_time_us(), self.locks.leases.lease_us(*session));
             let exclusive = self.locks.held_grants.exclusive_of(*session);
-            self.note_kept(op, *session, exclusive, times);
+            self.note_retained(op, *session, exclusive, times);
             self.locks.retained.options.remove(session);
-            self.turns_end_with(*session);
+            self.drop_recovery_rights(*session);
             self.locks.leases.ended(*session);
             self.locks.held_grants.session_ended(*session);
             self.locks.permits.session_ended(*session);
-            self.locks.ends_waits_of(*session);
+            self.locks.remove_waits_of(*session);
             self.locks.evicted.remove(session);
         }
         self.locks.ended.extend(ended);

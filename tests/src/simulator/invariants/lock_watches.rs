@@ -15,7 +15,7 @@ const RULE: &str = "a watcher gets every change once and in order";
 
 /// The changes that watchers must receive, and each watcher's progress.
 #[derive(Debug, Default)]
-pub(crate) struct WatchTruth {
+pub(crate) struct WatchModel {
     /// All changes in the run.
     events: Vec<LockEvent>,
     /// The state after them.
@@ -53,7 +53,7 @@ impl Invariants {
     }
 
     /// Checks an event that a watcher reports to its application.
-    pub(crate) fn watcher_is_told(&mut self, watcher: usize, event: &WatchEvent) -> Check {
+    pub(crate) fn check_watch_event(&mut self, watcher: usize, event: &WatchEvent) -> Check {
         let truth = &mut self.locks.watches;
         match event {
             WatchEvent::State(state) => {

@@ -38,7 +38,7 @@ impl Invariants {
 
     /// Checks that a removed store may stop for good. `knows` is the last view that it knows. If it could vote on its
     /// own removal, a majority of the new list must know the result.
-    pub(crate) fn is_not_needed(&self, who: Identity, knows: u64) -> Check {
+    pub(crate) fn check_safe_to_stop(&self, who: Identity, knows: u64) -> Check {
         let listed = |view: &View| view.lists(who.member, who.incarnation);
         let until = self.views.values().filter(|view| listed(view)).map(|view| view.number).max();
         let first = until.and_then(|number| self.views.values().find(|view| view.number > number));

@@ -108,8 +108,8 @@ use rsm::{Incarnation, MemberId, View};
 
 use super::counters::Counters;
 use super::ledger::Ledger;
-pub(crate) use lock_clients::{Conduct, is_paid};
-use lock_truth::LockTruth;
+pub(crate) use lock_clients::{ObservedSession, check_obligations};
+use lock_truth::LockModel;
 pub(crate) use lock_truth::Seen;
 use votes::Votes;
 
@@ -158,7 +158,7 @@ pub(crate) type Run = u64;
 pub(crate) struct Invariants {
     pub(crate) ledger: Ledger,
     pub(crate) counters: Counters,
-    pub(crate) locks: LockTruth,
+    pub(crate) locks: LockModel,
     views: BTreeMap<u64, View>,
     /// Highest view that each store ever held durably.
     known: BTreeMap<Incarnation, u64>,
@@ -175,7 +175,7 @@ impl Invariants {
         Invariants {
             ledger,
             counters: Counters::default(),
-            locks: LockTruth::default(),
+            locks: LockModel::default(),
             views: BTreeMap::new(),
             known: BTreeMap::new(),
             votes: Votes::new(),

@@ -6,7 +6,7 @@ use super::{Check, Invariants, Violation};
 
 impl Invariants {
     /// Compares a new control record with the previous one.
-    pub(crate) fn control_follows(&self, old: &Control, new: &Control) -> Check {
+    pub(crate) fn check_control_update(&self, old: &Control, new: &Control) -> Check {
         let wrong = |what: &str| Err(Violation::new("promise, vote and view never go back", what.to_owned()));
         let Some(old) = &old.config else { return Ok(()) };
         let Some(new) = &new.config else { return wrong("the view was forgotten") };

@@ -15,14 +15,14 @@ impl Invariants {
             | Record::Reserve { .. }
             | Record::Repair { .. } => Ok(()),
             Record::Control(control) | Record::Install { control, .. } => {
-                self.control_follows(&before.control, control)?;
+                self.check_control_update(&before.control, control)?;
                 match record {
-                    Record::Install { image, .. } => self.snapshot_is_history(image.viewstamp, &image.joined()),
+                    Record::Install { image, .. } => self.check_snapshot_in_history(image.viewstamp, &image.joined()),
                     _ => Ok(()),
                 }
             }
-            Record::Snapshot { image, .. } => self.snapshot_is_history(image.viewstamp, &image.joined()),
-            Record::TruncateAfter { op } => self.no_committed_entry_goes(before, *op),
+            Record::Snapshot { image, .. } => self.check_snapshot_in_history(image.viewstamp, &image.joined()),
+            Record::TruncateAfter { op } => self.check_no_committed_truncated(before, *op),
         }
     }
 

@@ -7,7 +7,7 @@ use super::{Check, Invariants, Violation};
 
 impl Invariants {
     /// Checks a message's view. `entered` is the member's view before and after this batch of inputs.
-    pub(crate) fn emitted(&self, who: Identity, entered: (u64, u64), message: &Message) -> Check {
+    pub(crate) fn check_message_view(&self, who: Identity, entered: (u64, u64), message: &Message) -> Check {
         let view = match message {
             Message::Append { view, .. }
             | Message::Ack { view, .. }
@@ -23,7 +23,7 @@ impl Invariants {
     }
 
     /// Checks the contents of a message that the member sends.
-    pub(crate) fn leaves(&mut self, who: Identity, message: &Message) -> Check {
+    pub(crate) fn check_sent_message(&mut self, who: Identity, message: &Message) -> Check {
         self.counters.sent(message);
         let wrong = |rule, what: String| Err(Violation::new(rule, format!("member {}: {what}", who.member)));
         match message {
@@ -32,7 +32,7 @@ impl Invariants {
                     return wrong("acknowledged entries are durable", format!("{verified} in view {view}"));
                 }
                 let old = verified.view < *view && !self.ledger.is_committed(*verified);
-                let strange = |barrier| old && !self.ledger.is_below(*verified, barrier);
+                let strange = |barrier| old && !self.ledger.is_at_or_before(*verified, barrier);
                 if self.ledger.barrier(*view).is_some_and(strange) || verified.view > *view {
                     return wrong(
                         "acknowledged entries are part of the view's log",

@@ -28,7 +28,7 @@ impl Invariants {
             }
             let parent = parent.clone();
             self.list_changes_in_steps(&parent, view)?;
-            self.list_changes_when_served(&parent, view)?;
+            self.check_list_change(&parent, view)?;
             self.decided_by_votes(&parent, view)?;
             self.count_change(&parent, view);
         } else if view.number == 1 {

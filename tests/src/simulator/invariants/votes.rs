@@ -33,7 +33,7 @@ impl Invariants {
         Ok(())
     }
 
-    pub(super) fn list_changes_when_served(&self, parent: &View, view: &View) -> Check {
+    pub(super) fn check_list_change(&self, parent: &View, view: &View) -> Check {
         let listed = |view: &View| view.slots.iter().map(|slot| slot.member).collect::<BTreeSet<MemberId>>();
         if listed(parent) == listed(view) || self.served.contains_key(&parent.number) {
             return Ok(());

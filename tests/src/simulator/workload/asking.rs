@@ -134,7 +134,7 @@ impl World {
             return;
         }
         let length_bytes = self.dice.between(self.plan.command_bytes) as usize;
-        let horizon = self.invariants.horizon();
+        let horizon = self.invariants.highest_known_op();
         let Asking { clients, attempts, book } = &mut self.asking;
         let client = &mut clients[index];
         if client.request.is_none() {
@@ -180,7 +180,7 @@ impl World {
     pub(crate) fn on_answer(&mut self, index: usize, tag: Tag, answer: Result<Vec<u8>, Rejection>) -> Check {
         if let Ok(bytes) = &answer {
             self.answers_ok += 1;
-            self.invariants.heard(bytes);
+            self.invariants.note_answer(bytes);
         }
         let other = self.dice.index(self.members.len());
         let client = &mut self.asking.clients[index];
@@ -196,7 +196,7 @@ impl World {
                 let wait = self.dice.between(self.plan.think_us) + self.pacing_us();
                 match (request.map(|request| request.operation), &answer) {
                     (Some(Operation::Call(call)), Ok(bytes)) => self.asking.book.returned(call, bytes)?,
-                    (Some(Operation::Call(call)), Err(_)) => self.asking.book.unknown(call),
+                    (Some(Operation::Call(call)), Err(_)) => self.asking.book.record_unknown(call),
                     _ => {}
                 }
                 wait
@@ -213,7 +213,7 @@ impl World {
         let client = &mut self.asking.clients[index];
         if client.request.as_ref().is_some_and(|request| request.tag == Some(tag)) {
             if let Some(Request { operation: Operation::Call(call), .. }) = client.request.take() {
-                self.asking.book.unknown(call);
+                self.asking.book.record_unknown(call);
             }
             client.believed = other;
             self.invariants.counters.hit("client timeouts");

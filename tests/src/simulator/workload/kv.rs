@@ -62,7 +62,7 @@ impl Book {
     }
 
     /// Records that the outcome is unknown.
-    pub(crate) fn unknown(&mut self, call: Call) {
+    pub(crate) fn record_unknown(&mut self, call: Call) {
         self.history.add(call.key, Operation { action: call.action, called: call.called, returned: None });
     }
 

@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_snapshot_is_refused() {
+    fn a_truncated_snapshot_is_rejected() {
         let whole = Register::new(50).snapshot();
         assert!(Register::new(50).restore(&whole[..whole.len() - 1]).is_err());
     }

@@ -31,7 +31,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 
 /// The volume and its clients.
 #[derive(Clone)]
-struct Stage {
+struct Fixture {
     volume: Arc<Volume>,
     endpoints: Vec<String>,
     /// The number of recoveries that have started, and the permits that let them continue past their first half.
@@ -39,7 +39,7 @@ struct Stage {
     go_on: Arc<Semaphore>,
 }
 
-impl Stage {
+impl Fixture {
     fn builder(&self, name: &str) -> Builder {
         LockClient::builder(self.endpoints.iter().cloned()).name(name).lease(LONG).connect_timeout(DEADLINE)
     }
@@ -66,33 +66,33 @@ impl Stage {
         self.volume.replay(dead.session, dead.token).map_err(RecoveryError::new)
     }
 
-    fn may_go_on(&self, recoveries: usize) {
+    fn allow_recoveries(&self, recoveries: usize) {
         self.go_on.add_permits(recoveries);
     }
 
-    async fn begins(&self, recoveries: u64) {
+    async fn wait_for_recoveries_to_start(&self, recoveries: u64) {
         until_async("a recovery begins", async || self.begun.load(Ordering::SeqCst) >= recoveries).await;
     }
 }
 
 /// Starts servers and creates a volume.
-async fn stage() -> (Cluster, Stage) {
+async fn start_fixture() -> (Cluster, Fixture) {
     let cluster = Cluster::start(Path::new(env!("CARGO_BIN_EXE_lock-server-under-test")), 3).expect("they start");
     cluster.agree_on_any_view().await.expect("they serve");
     let begun = Arc::new(AtomicU64::new(0));
     let go_on = Arc::new(Semaphore::new(0));
-    let stage = Stage { volume: Arc::new(Volume::default()), endpoints: cluster.endpoints(), begun, go_on };
+    let stage = Fixture { volume: Arc::new(Volume::default()), endpoints: cluster.endpoints(), begun, go_on };
     (cluster, stage)
 }
 
 /// Writes under a lock that stays cached.
-async fn write(stage: &Stage, client: &LockClient, file: &str, value: u64) {
+async fn write(stage: &Fixture, client: &LockClient, file: &str, value: u64) {
     let guard = client.acquire(file, Mode::Exclusive).await.expect("the lock");
     stage.volume.write(client.session(), file, guard.token(), value).expect("a living session is not recovered");
 }
 
 /// Waits for the lock and reads the file. Returns the value and the token.
-fn read(stage: &Stage, client: &LockClient, file: &'static str) -> tokio::task::JoinHandle<(Option<u64>, u64)> {
+fn read(stage: &Fixture, client: &LockClient, file: &'static str) -> tokio::task::JoinHandle<(Option<u64>, u64)> {
     let volume = Arc::clone(&stage.volume);
     let client = client.clone();
     tokio::spawn(async move {
@@ -101,7 +101,7 @@ fn read(stage: &Stage, client: &LockClient, file: &'static str) -> tokio::task::
     })
 }
 
-async fn kept(client: &LockClient) -> Vec<RetainedLocks> {
+async fn retained_locks(client: &LockClient) -> Vec<RetainedLocks> {
     client.kept_page(None).await.expect("an answer").0
 }
 
@@ -114,7 +114,7 @@ fn run(test: impl Future<Output = ()>) {
 #[test]
 fn the_next_holder_of_a_lock_finds_what_a_client_wrote_before_its_lease_ended() {
     run(async {
-        let (_cluster, stage) = stage().await;
+        let (_cluster, stage) = start_fixture().await;
         let dying = stage.mount_with(stage.builder("dying").lease(Duration::from_secs(5))).await;
         let mate = stage.mount("mate").await;
         let reader = stage.builder("reader").connect().await.expect("a session");
@@ -122,24 +122,24 @@ fn the_next_holder_of_a_lock_finds_what_a_client_wrote_before_its_lease_ended() 
         let first = dying.acquire("a", Mode::Exclusive).await.expect("cached").token().0;
         dying.abandon();
         let reading = read(&stage, &reader, "a");
-        stage.begins(1).await;
-        let shown = kept(&reader).await;
+        stage.wait_for_recoveries_to_start(1).await;
+        let shown = retained_locks(&reader).await;
         let by = shown[0].recovery.as_ref().and_then(|recovery| recovery.by.as_ref()).expect("a client recovers it");
         assert_eq!((shown[0].session, shown[0].locks, by.session), (dying.session(), 1, mate.session()));
         assert_eq!(reader.inspect("a").await.expect("an answer").holders[0].session, dying.session());
         assert!(!reading.is_finished(), "its lock waits");
-        stage.may_go_on(1);
+        stage.allow_recoveries(1);
         let (value, token) = reading.await.expect("it reads");
         assert_eq!(value, Some(17));
         assert!(token > first);
-        assert_eq!(kept(&reader).await, []);
+        assert_eq!(retained_locks(&reader).await, []);
     });
 }
 
 #[test]
 fn if_a_recovering_client_dies_another_one_recovers_with_a_new_token() {
     run(async {
-        let (_cluster, stage) = stage().await;
+        let (_cluster, stage) = start_fixture().await;
         let dying = stage.mount("dying").await;
         let first = stage.mount("first").await;
         let second = stage.mount("second").await;
@@ -147,11 +147,12 @@ fn if_a_recovering_client_dies_another_one_recovers_with_a_new_token() {
         // The first client must also leave something to recover.
         write(&stage, &first, "b", 18).await;
         dying.abandon_now().await.expect("ended");
-        stage.begins(1).await;
-        let right = kept(&second).await[0].recovery.clone().and_then(|recovery| recovery.by).expect("the first");
+        stage.wait_for_recoveries_to_start(1).await;
+        let right =
+            retained_locks(&second).await[0].recovery.clone().and_then(|recovery| recovery.by).expect("the first");
         assert_eq!(right.session, first.session());
         first.abandon_now().await.expect("ended");
-        stage.begins(3).await;
+        stage.wait_for_recoveries_to_start(3).await;
         let a = read(&stage, &second, "a");
         let b = read(&stage, &second, "b");
         let old = RecoveryReport {
@@ -166,7 +167,7 @@ fn if_a_recovering_client_dies_another_one_recovers_with_a_new_token() {
         assert!(stage.volume.replay(dying.session(), right.token).is_err(), "nor does the volume take it");
         assert!(!a.is_finished() && !b.is_finished());
         // The first client's own hook was dropped with its session and needs no permit.
-        stage.may_go_on(2);
+        stage.allow_recoveries(2);
         assert_eq!(a.await.expect("it reads").0, Some(17));
         assert_eq!(b.await.expect("it reads").0, Some(18));
     });
@@ -175,38 +176,38 @@ fn if_a_recovering_client_dies_another_one_recovers_with_a_new_token() {
 #[test]
 fn a_recovery_continues_under_the_next_primary_and_is_not_started_twice() {
     run(async {
-        let (mut cluster, stage) = stage().await;
+        let (mut cluster, stage) = start_fixture().await;
         let dying = stage.mount("dying").await;
         let mate = stage.mount("mate").await;
         write(&stage, &dying, "a", 17).await;
         dying.abandon_now().await.expect("ended");
-        stage.begins(1).await;
+        stage.wait_for_recoveries_to_start(1).await;
         let reading = read(&stage, &mate, "a");
         let killed = cluster.agree_on_any_view().await.expect("they serve");
         cluster.stop(killed.primary, Blow::Kill).await.expect("killed");
         let others = (1..=3).filter(|id| *id != killed.primary);
         cluster.agree(&views(killed.view + 1..=u64::MAX, others)).await.expect("they serve");
-        assert_eq!(kept(&mate).await[0].session, dying.session(), "the next primary knows");
+        assert_eq!(retained_locks(&mate).await[0].session, dying.session(), "the next primary knows");
         assert!(!reading.is_finished());
-        stage.may_go_on(1);
+        stage.allow_recoveries(1);
         assert_eq!(reading.await.expect("it reads").0, Some(17));
         assert_eq!(stage.begun.load(Ordering::SeqCst), 1);
     });
 }
 
 #[test]
-fn the_next_client_that_joins_recovers_a_group_without_living_clients() {
+fn a_group_with_no_live_clients_is_recovered_by_the_next_client_to_join() {
     run(async {
-        let (_cluster, stage) = stage().await;
+        let (_cluster, stage) = start_fixture().await;
         let dying = stage.mount("dying").await;
         let reader = stage.builder("reader").connect().await.expect("a session");
         write(&stage, &dying, "a", 17).await;
         dying.abandon_now().await.expect("ended");
-        let shown = kept(&reader).await;
+        let shown = retained_locks(&reader).await;
         let recovery = shown[0].recovery.as_ref().expect("it has to be recovered");
         assert_eq!((recovery.group.as_str(), &recovery.by), (GROUP, &None));
         let reading = read(&stage, &reader, "a");
-        stage.may_go_on(1);
+        stage.allow_recoveries(1);
         let joins = stage.mount("joins").await;
         assert_eq!(reading.await.expect("it reads").0, Some(17));
         joins.close().await.expect("closed in order");
@@ -216,7 +217,7 @@ fn the_next_client_that_joins_recovers_a_group_without_living_clients() {
 #[test]
 fn a_client_that_closes_leaves_nothing_to_recover() {
     run(async {
-        let (_cluster, stage) = stage().await;
+        let (_cluster, stage) = start_fixture().await;
         let closing = stage.mount("closing").await;
         let mate = stage.mount("mate").await;
         write(&stage, &closing, "a", 17).await;
@@ -227,23 +228,23 @@ fn a_client_that_closes_leaves_nothing_to_recover() {
 }
 
 #[test]
-fn a_lock_delay_keeps_the_lock_closed_after_its_session_ended() {
+fn a_lock_delay_keeps_the_lock_unavailable_after_its_session_ends() {
     run(async {
-        let (_cluster, stage) = stage().await;
+        let (_cluster, stage) = start_fixture().await;
         let delay = Duration::from_secs(2);
         let dying = stage.builder("dying").lock_delay(delay).connect().await.expect("a session");
         let next = stage.builder("next").connect().await.expect("a session");
         drop(dying.acquire("a", Mode::Exclusive).await.expect("the lock"));
         let since = Instant::now();
         dying.abandon_now().await.expect("ended");
-        assert_eq!(kept(&next).await[0].session, dying.session());
+        assert_eq!(retained_locks(&next).await[0].session, dying.session());
         drop(next.acquire_timeout("a", Mode::Exclusive, DEADLINE).await.expect("the lock in the end"));
         assert!(since.elapsed() >= delay, "after {:?}", since.elapsed());
     });
 }
 
 /// Sends a recovery report to the primary.
-async fn report(stage: &Stage, report: RecoveryReport) -> Result<RecoveryAnswer, Refusal> {
+async fn report(stage: &Fixture, report: RecoveryReport) -> Result<RecoveryAnswer, Refusal> {
     let hello = wire::Hello { role: wire::Role::Client, cluster: 0, sender: 0, secret: 0 };
     for endpoint in &stage.endpoints {
         let endpoint = endpoint.parse().expect("an endpoint");

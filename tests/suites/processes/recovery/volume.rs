@@ -46,7 +46,7 @@ impl Volume {
     pub(crate) fn flush(&self, mount: SessionId) -> Result<(), FlushError> {
         let mut state = self.state();
         state.check(mount).map_err(FlushError::new)?;
-        state.empty_log(mount);
+        state.apply_log(mount);
         Ok(())
     }
 
@@ -71,7 +71,7 @@ impl Volume {
         if state.fences.get(&mount) != Some(&token) {
             return Err("another recovers it");
         }
-        state.empty_log(mount);
+        state.apply_log(mount);
         Ok(())
     }
 
@@ -86,7 +86,7 @@ impl State {
     }
 
     /// Applies the client's log to the files, without overwriting values from later holders of the lock.
-    fn empty_log(&mut self, mount: SessionId) {
+    fn apply_log(&mut self, mount: SessionId) {
         for Record { file, token, value } in self.logs.remove(&mount).unwrap_or_default() {
             let written = self.files.entry(file).or_insert((token, value));
             if written.0 <= token {

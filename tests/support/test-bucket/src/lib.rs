@@ -30,13 +30,13 @@ pub const ACCESS_KEY: &str = "test";
 pub const SECRET_KEY: &str = "test-secret";
 
 /// The parts of the server. Each has a port for HTTP and one for gRPC.
-const PARTS: [&str; 4] = ["master", "volume", "filer", "s3"];
+const COMPONENTS: [&str; 4] = ["master", "volume", "filer", "s3"];
 
 /// A running server. Dropping it kills the process and deletes the data.
 #[derive(Debug)]
 pub struct S3Server {
     process: Child,
-    /// HTTP and gRPC port of each of [`PARTS`].
+    /// HTTP and gRPC port of each of [`COMPONENTS`].
     ports: Vec<[u16; 2]>,
     dir: TempDir,
 }
@@ -57,7 +57,7 @@ impl S3Server {
         let keys = format!(r#"{{"accessKey":"{ACCESS_KEY}","secretKey":"{SECRET_KEY}"}}"#);
         let users = format!(r#"{{"identities":[{{"name":"test","credentials":[{keys}],"actions":["Admin"]}}]}}"#);
         fs::write(dir.path().join("users.json"), users).expect("written");
-        let ports = free_ports(2 * PARTS.len()).as_chunks().0.to_vec();
+        let ports = free_ports(2 * COMPONENTS.len()).as_chunks().0.to_vec();
 
         let mut command = Command::new(program);
         command.env_clear().env("HOME", dir.path()).current_dir(dir.path());
@@ -65,7 +65,7 @@ impl S3Server {
         command.args(["-master.peers=none", "-master.telemetry=false", "-master.volumeSizeLimitMB=1024"]);
         command.args(["-volume.max=32", "-volume.minFreeSpace=0", "-filer", "-filer.localSocket=filer.sock"]);
         command.args(["-s3", "-s3.config=users.json", "-s3.port.iceberg=0", "-s3.localSocket=s3.sock"]);
-        for (part, [http, grpc]) in PARTS.iter().zip(&ports) {
+        for (part, [http, grpc]) in COMPONENTS.iter().zip(&ports) {
             command.args([format!("-{part}.port={http}"), format!("-{part}.port.grpc={grpc}")]);
         }
         let log = File::create(dir.path().join("log")).expect("a log");
@@ -93,13 +93,13 @@ impl S3Server {
     }
 
     fn port(&self, part: &str) -> u16 {
-        self.ports[PARTS.iter().position(|known| *known == part).expect("a part of the server")][0]
+        self.ports[COMPONENTS.iter().position(|known| *known == part).expect("a part of the server")][0]
     }
 
     /// Retries a request until it succeeds.
     fn wait_for(&self, part: &str, request: &str) {
         let started = Instant::now();
-        while !ask(self.port(part), request).is_ok_and(|answer| answer.starts_with("HTTP/1.0 20")) {
+        while !send_request(self.port(part), request).is_ok_and(|answer| answer.starts_with("HTTP/1.0 20")) {
             let log = || fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
             assert!(started.elapsed() < 2 * DEADLINE, "SeaweedFS does not answer {request}:\n{}", log());
             std::thread::sleep(Duration::from_millis(50));
@@ -108,7 +108,7 @@ impl S3Server {
 }
 
 /// Returns the status line. The server sometimes leaves the connection open after responding.
-fn ask(port: u16, request: &str) -> io::Result<String> {
+fn send_request(port: u16, request: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect(("127.0.0.1", port))?;
     let mut answer = String::new();
     stream.set_read_timeout(Some(DEADLINE))?;
@@ -123,7 +123,7 @@ impl Drop for S3Server {
         drop(self.process.kill());
         drop(self.process.wait());
         // There is no flag to relocate these sockets.
-        for (part, [_, grpc]) in PARTS.iter().zip(&self.ports) {
+        for (part, [_, grpc]) in COMPONENTS.iter().zip(&self.ports) {
             drop(fs::remove_file(format!("/tmp/seaweedfs-{part}-grpc-{grpc}.sock")));
         }
     }

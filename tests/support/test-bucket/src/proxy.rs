@@ -217,19 +217,19 @@ impl Shared {
             }
             let mut answer = match fault {
                 Some(Fault::Hang | Fault::Drop) => Vec::new(),
-                Some(Fault::Refuse(status, code)) => refusal(&request, status, code),
+                Some(Fault::Refuse(status, code)) => error_response(&request, status, code),
                 Some(Fault::ConfirmOther) => {
                     format!("HTTP/1.1 200 OK\r\nETag: \"{:032}\"\r\nContent-Length: 0\r\n\r\n", 0).into()
                 }
                 Some(Fault::Uplink(rate)) => {
                     body.chunks(16 * STEP_BYTES).for_each(|step| self.pass_uplink(step.len(), rate));
-                    self.ask_server(&request, &body)?
+                    self.forward_to_server(&request, &body)?
                 }
                 Some(Fault::Delay(delay)) => {
                     sleep(delay);
-                    self.ask_server(&request, &body)?
+                    self.forward_to_server(&request, &body)?
                 }
-                _ => self.ask_server(&request, &body)?,
+                _ => self.forward_to_server(&request, &body)?,
             };
             let has_object = request.method == "GET" && !request.target.contains('?') && !answer.ends_with(b"\r\n\r\n");
             if let (Some(Fault::ChangeAnswer), true, Some(byte)) = (fault, has_object, answer.last_mut()) {
@@ -261,7 +261,7 @@ impl Shared {
     }
 
     /// Returns the server's raw response.
-    fn ask_server(&self, request: &Request, body: &[u8]) -> io::Result<Vec<u8>> {
+    fn forward_to_server(&self, request: &Request, body: &[u8]) -> io::Result<Vec<u8>> {
         let mut server = TcpStream::connect(&self.server)?;
         server.set_nodelay(true)?;
         server.write_all(request.head.as_bytes())?;
@@ -334,7 +334,7 @@ fn transfer(from: &mut impl Read, to: &mut impl Write, mut length: usize, rate: 
     Ok(())
 }
 
-fn refusal(request: &Request, status: u16, code: &str) -> Vec<u8> {
+fn error_response(request: &Request, status: u16, code: &str) -> Vec<u8> {
     let body = format!("<Error><Code>{code}</Code><Message>refused by the test's proxy</Message></Error>");
     let head = format!("HTTP/1.1 {status} {code}\r\nContent-Type: application/xml\r\nContent-Length: {}", body.len());
     format!("{head}\r\n\r\n{}", if request.method == "HEAD" { "" } else { &body }).into_bytes()

@@ -20,7 +20,7 @@ fn texts(kind: &'static str) -> impl Iterator<Item = String> {
 /// # Panics
 /// Panics if the process did not exit with status 2, or if it printed 10 consecutive bytes of the secret.
 #[track_caller]
-pub fn assert_refused_without(secret: &str, setting: &str, output: &std::process::Output) {
+pub fn assert_rejected_without_leak(secret: &str, setting: &str, output: &std::process::Output) {
     let printed = [&output.stdout[..], &output.stderr].concat();
     let has_part = secret.as_bytes().windows(10).any(|part| printed.windows(10).any(|it| it == part));
     assert!(output.status.code() == Some(2) && !has_part, "{setting}: {output:?}");

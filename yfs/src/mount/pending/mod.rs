@@ -104,7 +104,7 @@ impl Pending {
 
     /// Whether any record changes data, names or attributes. Notes and data moves do not count.
     pub(super) fn has_application_changes(&self) -> bool {
-        self.entries.iter().any(|entry| entry.update().is_some())
+        self.entries.iter().any(|entry| entry.updated_inode().is_some())
     }
 
     /// Whether the bucket has yet to accept an extent from a diverted record.
@@ -191,9 +191,9 @@ impl Pending {
     }
 
     /// The files whose new data, up to the given operation, has not been stored yet.
-    pub(super) fn uploading(&self, upto: RecordNumber) -> BTreeSet<Ino> {
+    pub(super) fn uploading_files(&self, upto: RecordNumber) -> BTreeSet<Ino> {
         let entries = self.entries.iter().take_while(|entry| entry.number <= upto);
-        entries.filter(|entry| !entry.is_ready()).filter_map(|entry| Some(entry.update()?.0)).collect()
+        entries.filter(|entry| !entry.is_ready()).filter_map(|entry| Some(entry.updated_inode()?.0)).collect()
     }
 
     /// The last change that needs none of the uploads, or 0. If the log is full, this is simply the last change,
@@ -202,7 +202,7 @@ impl Pending {
         if self.record_bytes >= PENDING_MAX_BYTES {
             return self.last;
         }
-        let uploading = self.uploading(self.last);
+        let uploading = self.uploading_files(self.last);
         let last = self.entries.iter().rev().find(|entry| entry.is_independent_of(&uploading));
         last.map_or(0, |entry| entry.number)
     }
@@ -219,7 +219,7 @@ impl Pending {
             }
 
             self.record_bytes -= entry.record.size_bytes();
-            let update = entry.update().map(|(_, inode)| inode.clone());
+            let update = entry.updated_inode().map(|(_, inode)| inode.clone());
             let blocks = self.abandon_unstored_extents(&mut entry, &mut diverted);
 
             // An extent can be larger than a record, so its blocks go into new records before this one.
@@ -239,7 +239,7 @@ impl Pending {
     /// Removes an entry's unstored extents, along with the changes that refer to them, and adds them to `diverted`.
     /// Returns their blocks, each with its file and its block number in that file.
     fn abandon_unstored_extents(&mut self, entry: &mut Entry, diverted: &mut Vec<Diverted>) -> Vec<(Ino, u32, Bytes)> {
-        let is_new = entry.update().is_some();
+        let is_new = entry.updated_inode().is_some();
         let mut blocks = Vec::new();
         for change in std::mem::take(&mut entry.record.changes) {
             // The list of copies is empty until the extent is stored.
@@ -263,7 +263,7 @@ impl Pending {
 
     /// Encodes the oldest records as commits, for a request of up to roughly `limit_bytes`. Returns each commit with
     /// its record count.
-    pub(super) fn commits(&mut self, limit_bytes: usize) -> Vec<(Bytes, usize)> {
+    pub(super) fn encode_commits(&mut self, limit_bytes: usize) -> Vec<(Bytes, usize)> {
         // The store executes records in order, so a record that is waiting for its extents holds up all later ones.
         let mut rest = self.entries.iter().take_while(|entry| entry.is_ready()).map(|entry| &entry.record).peekable();
         let mut commits = Vec::new();
@@ -330,7 +330,8 @@ impl Pending {
     pub(super) fn take_changes(&mut self) -> Vec<(Record, NewExtents)> {
         self.forget_copies();
         let empty = Pending { last: self.last, ..Pending::new(self.mount, self.last_extent) };
-        let changes = std::mem::replace(self, empty).entries.into_iter().filter(|entry| entry.update().is_some());
+        let changes =
+            std::mem::replace(self, empty).entries.into_iter().filter(|entry| entry.updated_inode().is_some());
         let parts = |Entry { record, extents, size_before, .. }| {
             (record, NewExtents { data: extents.into_iter().map(|(_, data)| data).collect(), size_before })
         };
@@ -346,7 +347,7 @@ impl Entry {
     }
 
     /// An inode that it changes. Every change to data, names or attributes also updates an inode.
-    fn update(&self) -> Option<(Ino, &Inode)> {
+    fn updated_inode(&self) -> Option<(Ino, &Inode)> {
         self.record.changes.iter().find_map(|change| match change {
             Change::Update(ino, inode) => Some((*ino, inode)),
             _ => None,
@@ -367,7 +368,7 @@ impl Entry {
 
         // A directory change is independent if it locks no file that is being uploaded. A record without an update is
         // only a note or a data move.
-        let is_change = self.update().is_some();
+        let is_change = self.updated_inode().is_some();
         is_change && !self.record.locks.iter().any(|(ino, _)| uploading.contains(ino))
     }
 

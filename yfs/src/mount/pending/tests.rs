@@ -27,7 +27,7 @@ fn resize(pending: &mut Pending, ino: Ino, size: u64) -> RecordNumber {
 }
 
 /// Appends an extent of 8 blocks, starting at block 1. Without a new size, it only moves data.
-fn refer(pending: &mut Pending, ino: Ino, size_before: u64, size: Option<u64>) -> RecordNumber {
+fn append_extent(pending: &mut Pending, ino: Ino, size_before: u64, size: Option<u64>) -> RecordNumber {
     let extent = ExtentId { mount: MountId(1), number: 0 };
     let refer = Change::Refer { ino, first: 1, count: 8, extent, copies: Vec::new() };
     let changes = [refer].into_iter().chain(size.map(|size| Change::Update(ino, inode(size)))).collect();
@@ -39,7 +39,7 @@ fn refer(pending: &mut Pending, ino: Ino, size_before: u64, size: Option<u64>) -
 fn send(pending: &mut Pending) -> (u64, Vec<Record>) {
     let mut first = 0;
     let mut all = Vec::new();
-    for (commit, _) in pending.commits(usize::MAX) {
+    for (commit, _) in pending.encode_commits(usize::MAX) {
         assert!(commit.len() <= COMMAND_MAX_BYTES);
         let Ok(Command::Commit { number, records, .. }) = postcard::from_bytes(&commit) else { panic!("a commit") };
         first = if all.is_empty() { number } else { first };
@@ -53,9 +53,9 @@ fn send(pending: &mut Pending) -> (u64, Vec<Record>) {
 fn a_diverted_write_keeps_its_place_and_its_size_always_matches_its_data() {
     let mut pending = Pending::new(MountId(1), 0);
     let file = Ino(3);
-    let large = refer(&mut pending, file, start_of(5), Some(start_of(9)));
+    let large = append_extent(&mut pending, file, start_of(5), Some(start_of(9)));
     let small = resize(&mut pending, Ino(4), 1);
-    refer(&mut pending, file, start_of(9), Some(start_of(9)));
+    append_extent(&mut pending, file, start_of(9), Some(start_of(9)));
     assert_eq!((send(&mut pending).1.len(), pending.last_independent()), (0, small));
     assert_eq!(pending.divert(small), [Diverted { ino: file, first: 1, count: 8, is_new: true }]);
     let (_, records) = send(&mut pending);
@@ -83,7 +83,7 @@ fn a_diverted_write_keeps_its_place_and_its_size_always_matches_its_data() {
 fn one_file_that_fills_the_log_behind_its_upload_does_not_block_the_others() {
     let mut pending = Pending::new(MountId(1), 0);
     let ino = Ino(3);
-    refer(&mut pending, ino, 0, Some(start_of(9)));
+    append_extent(&mut pending, ino, 0, Some(start_of(9)));
     let block = Change::Block { ino, block: 0, bytes: vec![1; BLOCK_BYTES].into() };
     let write = record(&[ino], vec![block, Change::Update(ino, inode(start_of(9)))]);
     pending.append(write.clone(), NewExtents::default());
@@ -98,8 +98,8 @@ fn one_file_that_fills_the_log_behind_its_upload_does_not_block_the_others() {
 #[test]
 fn a_diverted_move_sends_no_data() {
     let mut pending = Pending::new(MountId(1), 0);
-    let moved = refer(&mut pending, Ino(3), start_of(9), None);
-    assert!(pending.uploading(moved).is_empty() && !pending.divert(moved)[0].is_new);
+    let moved = append_extent(&mut pending, Ino(3), start_of(9), None);
+    assert!(pending.uploading_files(moved).is_empty() && !pending.divert(moved)[0].is_new);
     assert_eq!(send(&mut pending).1, [record(&[Ino(3)], Vec::new())]);
 }
 
@@ -109,8 +109,8 @@ fn a_replay_has_only_the_changes_that_were_not_executed_and_stores_their_extents
     let file = Ino(3);
     resize(&mut old, file, 1);
     old.append(record(&[], vec![Change::Open(file)]), NewExtents::default());
-    refer(&mut old, file, 1, Some(start_of(9)));
-    refer(&mut old, file, start_of(9), None);
+    append_extent(&mut old, file, 1, Some(start_of(9)));
+    append_extent(&mut old, file, start_of(9), None);
     old.on_stored(ExtentId { mount: MountId(1), number: 1 }, &[5]);
     assert_eq!(send(&mut old).1.len(), 3);
     assert!(!old.drop_executed(4) && old.drop_executed(1) && !old.drop_executed(0));
@@ -122,7 +122,7 @@ fn a_replay_has_only_the_changes_that_were_not_executed_and_stores_their_extents
     assert!(numbers == [1] && new.is_blocked() && new.to_store.iter().map(|(id, _)| *id).eq([extent]));
     new.on_stored(extent, &[6]);
     let is_replay = |pending: &mut Pending| {
-        matches!(postcard::from_bytes(&pending.commits(usize::MAX)[0].0), Ok(Command::Replay { .. }))
+        matches!(postcard::from_bytes(&pending.encode_commits(usize::MAX)[0].0), Ok(Command::Replay { .. }))
     };
     assert!(is_replay(&mut new));
     new.on_confirmed(1);
@@ -134,12 +134,12 @@ fn a_replay_has_only_the_changes_that_were_not_executed_and_stores_their_extents
 fn a_change_between_unfinished_moves_counts_until_it_is_confirmed() {
     let mut pending = Pending::new(MountId(1), 0);
     let file = Ino(3);
-    refer(&mut pending, file, start_of(9), None);
+    append_extent(&mut pending, file, start_of(9), None);
     pending.append(record(&[], vec![Change::Close(file)]), NewExtents::default());
     assert!(!pending.has_application_changes());
 
     resize(&mut pending, Ino(4), 1);
-    refer(&mut pending, file, start_of(9), None);
+    append_extent(&mut pending, file, start_of(9), None);
     assert!(pending.has_application_changes());
 
     pending.on_stored(ExtentId { mount: MountId(1), number: 1 }, &[5]);

@@ -45,21 +45,21 @@ impl VerifiedFile {
         let header = walk::header(&file)?;
         let this = VerifiedFile::new(file);
         let slot = format::slot(&header);
-        if !format::has_known_layout(&header) || !format::is_whole_slot(&slot) {
+        if !format::has_known_layout(&header) || !format::is_intact_slot(&slot) {
             return Err(damaged(0));
         }
         let mut note = |found: Found<'_>| {
             if let Found::Page(offset, page) = found {
-                this.note(offset, crc(page));
+                this.record_checksum(offset, crc(page));
             }
             strictly(found)
         };
-        let [own, internal] = format::lists(&slot);
+        let [own, internal] = format::table_list_roots(&slot);
         for (root, widths) in walk::tables(&this.file, internal, &mut note)? {
             walk::walk(&this.file, root, widths, None, &mut note)?;
         }
         for (root, _) in walk::tables(&this.file, own, &mut note)? {
-            this.note_child(root);
+            this.record_child_checksum(root);
         }
         Ok(this)
     }
@@ -78,7 +78,7 @@ impl VerifiedFile {
         walk::walk_last_commit(&self.file, &header, Some(&keys), &mut strictly)
     }
 
-    fn note(&self, offset: u64, checksum: u32) {
+    fn record_checksum(&self, offset: u64, checksum: u32) {
         let mut checksums = self.checksums.lock();
         let index = offset as usize / PAGE_BYTES;
         if checksums.len() <= index {
@@ -87,11 +87,11 @@ impl VerifiedFile {
         checksums[index] = checksum;
     }
 
-    fn note_child(&self, child: Link) {
-        self.note(child.offset, child.checksum as u32 | FROM_PARENT);
+    fn record_child_checksum(&self, child: Link) {
+        self.record_checksum(child.offset, child.checksum as u32 | FROM_PARENT);
     }
 
-    fn is_whole(&self, offset: u64, page: &[u8]) -> bool {
+    fn is_intact(&self, offset: u64, page: &[u8]) -> bool {
         let Some(noted) = self.checksums.lock().get(offset as usize / PAGE_BYTES).copied() else { return false };
         if noted & FROM_PARENT == 0 {
             return noted == crc(page);
@@ -99,7 +99,7 @@ impl VerifiedFile {
         let is_whole = format::checksum(page, Widths::default()).is_some_and(|it| it as u32 | FROM_PARENT == noted);
         if is_whole && let Some(Node::Branch { children, .. }) = format::node(page, Widths::default()) {
             for child in children {
-                self.note_child(child);
+                self.record_child_checksum(child);
             }
         }
         is_whole
@@ -113,7 +113,7 @@ fn crc(page: &[u8]) -> u32 {
 impl StorageBackend for Backend {
     fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.plain.read(offset, out)?;
-        if offset < HEADER_BYTES as u64 || self.verified.is_whole(offset, out) {
+        if offset < HEADER_BYTES as u64 || self.verified.is_intact(offset, out) {
             Ok(())
         } else {
             Err(damaged(offset).into())
@@ -122,7 +122,7 @@ impl StorageBackend for Backend {
 
     fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let _header = (offset < HEADER_BYTES as u64).then(|| self.verified.header.lock());
-        self.verified.note(offset, crc(data));
+        self.verified.record_checksum(offset, crc(data));
         self.plain.write(offset, data)
     }
 

@@ -71,12 +71,12 @@ pub(super) fn slot(header: &[u8; HEADER_BYTES]) -> Vec<u8> {
     header[SLOTS + usize::from(header[FLAGS] & 1) * SLOT_BYTES..][..SLOT_BYTES].to_vec()
 }
 
-pub(super) fn is_whole_slot(slot: &[u8]) -> bool {
+pub(super) fn is_intact_slot(slot: &[u8]) -> bool {
     slot.split_last_chunk().is_some_and(|(fields, found)| xxh3_128(fields) == u128::from_le_bytes(*found))
 }
 
 /// The roots of the two table lists: the application's, and redb's own.
-pub(super) fn lists(slot: &[u8]) -> [Option<Link>; 2] {
+pub(super) fn table_list_roots(slot: &[u8]) -> [Option<Link>; 2] {
     [Link::root(slot, 1, 8), Link::root(slot, 2, 40)]
 }
 

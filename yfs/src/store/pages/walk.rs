@@ -51,13 +51,13 @@ pub(super) fn walk_last_commit(
     visit: Visitor<'_>,
 ) -> io::Result<()> {
     let mut slot = format::slot(header);
-    if !format::is_whole_slot(&slot) {
+    if !format::is_intact_slot(&slot) {
         visit(Found::Damage(damaged(0)))?;
-        if !correct(&mut slot, usize::MAX, format::is_whole_slot) {
+        if !correct_bit_flip(&mut slot, usize::MAX, format::is_intact_slot) {
             return visit(Found::Gap);
         }
     }
-    let [list, _] = format::lists(&slot);
+    let [list, _] = format::table_list_roots(&slot);
     tables(file, list, visit)?.into_iter().try_for_each(|(root, widths)| walk(file, root, widths, keys, visit))
 }
 
@@ -123,12 +123,12 @@ fn read_page(file: &File, link: Link, widths: Widths, visit: Visitor<'_>) -> io:
     visit(Found::Damage(damaged(link.offset)))?;
     // The flipped bit may be in the fields that determine the used length, so always search a minimum length.
     let suspect_bytes = format::used_bytes(&page, widths).unwrap_or(0).max(PAGE_BYTES);
-    let is_corrected = correct(&mut page, suspect_bytes, is_whole);
+    let is_corrected = correct_bit_flip(&mut page, suspect_bytes, is_whole);
     Ok(if is_corrected { Some(page) } else { None })
 }
 
 /// Tries flipping each bit in the first `suspect_bytes`. The checksum has 128 bits, so a match must be the original.
-fn correct(bytes: &mut [u8], suspect_bytes: usize, is_whole: impl Fn(&[u8]) -> bool) -> bool {
+fn correct_bit_flip(bytes: &mut [u8], suspect_bytes: usize, is_whole: impl Fn(&[u8]) -> bool) -> bool {
     (0..8 * suspect_bytes.min(bytes.len())).any(|bit| {
         bytes[bit / 8] ^= 1 << (bit % 8);
         let is_found = is_whole(bytes);

@@ -24,7 +24,7 @@ pub(crate) fn answer(head: &Head, image: &Image, asks: Vec<Ask>) -> Option<Vec<S
             Ask::Entries(dir, after) => entries(image, dir, after),
             Ask::BlockCount(ino) => StoreAnswer::BlockCount(image.block_count(ino)),
             Ask::Seek { ino, from, wants_data } => space::seek(image, ino, from, wants_data),
-            Ask::Untidy { ino, window } => StoreAnswer::Untidy(space::untidy(image, ino, window)),
+            Ask::Untidy { ino, window } => StoreAnswer::Untidy(space::untidy_pieces(image, ino, window)),
             Ask::Blocks { ino, first, count } | Ask::PatchedBlocks { ino, first, count } => {
                 StoreAnswer::Blocks(image.blocks(ino, first, first.saturating_add(count.min(BLOCKS_MAX))))
             }

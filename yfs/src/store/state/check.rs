@@ -148,7 +148,7 @@ impl Checker {
     /// Returns one line for each problem.
     pub(crate) fn finish(self) -> Vec<String> {
         let Checker { inodes, mut named, extents, mut problems, .. } = self;
-        let wrong = inodes.iter().filter_map(|seen| problem_of(seen, named.remove(&seen.ino)));
+        let wrong = inodes.iter().filter_map(|seen| inode_problem(seen, named.remove(&seen.ino)));
         problems.extend(wrong.take(PROBLEMS_MAX));
         let absent = |(ino, named): (&Ino, &Named)| {
             format!("directory {}: an entry refers to missing inode {ino}", named.parent)
@@ -164,7 +164,7 @@ impl Checker {
 }
 
 /// Compares an inode with the entries that refer to it, and returns the first inconsistency.
-fn problem_of(seen: &Seen, named: Option<Named>) -> Option<String> {
+fn inode_problem(seen: &Seen, named: Option<Named>) -> Option<String> {
     let Seen { ino, kind, links, .. } = *seen;
     if let Some(named) = named
         && named.kind != kind
@@ -172,7 +172,7 @@ fn problem_of(seen: &Seen, named: Option<Named>) -> Option<String> {
         return Some(format!("directory {}: the entry for inode {ino} has the wrong file type", named.parent));
     }
     if let Some(directory) = &seen.directory {
-        return problem_of_directory(seen, directory, named);
+        return directory_problem(seen, directory, named);
     }
 
     let names = named.map_or(0, |named| named.names);
@@ -184,7 +184,7 @@ fn problem_of(seen: &Seen, named: Option<Named>) -> Option<String> {
 
 /// Checks that a directory has exactly one name, which is in its parent, and that its entry and link counts are
 /// correct. Returns the first inconsistency.
-fn problem_of_directory(seen: &Seen, directory: &Directory, named: Option<Named>) -> Option<String> {
+fn directory_problem(seen: &Seen, directory: &Directory, named: Option<Named>) -> Option<String> {
     let Seen { ino, links, .. } = *seen;
     let Directory { parent, counted, entries, directories } = *directory;
     // No entry refers to the root.

@@ -129,7 +129,7 @@ impl Image {
     /// The blocks from `first` up to `end` that are not zeros.
     pub(crate) fn blocks(&self, ino: Ino, first: u32, end: u32) -> Vec<(u32, Block)> {
         let mut found = Vec::new();
-        for (start, object) in self.run_over(ino, first).into_iter().chain(self.objects_in(ino, first, end)) {
+        for (start, object) in self.run_spanning(ino, first).into_iter().chain(self.objects_in(ino, first, end)) {
             match object {
                 Object::Block(bytes) => found.push((start, Block::Here(bytes))),
                 Object::Patched(patched) => found.push((start, Block::Patched(patched))),
@@ -144,7 +144,7 @@ impl Image {
     }
 
     /// The run that starts before a block and contains it.
-    fn run_over(&self, ino: Ino, block: u32) -> Option<(u32, Object)> {
+    fn run_spanning(&self, ino: Ino, block: u32) -> Option<(u32, Object)> {
         let [from, to] = [block.saturating_sub(EXTENT_MAX_BLOCKS), block].map(|at| Key::new(ino, Part::Block(at)));
         let (key, value) = self.rows.range(from.to_bytes(), to.to_bytes(), Order::Descending).next()?;
         match (Key::from_bytes(&key)?.part, decode(&value)) {
@@ -230,7 +230,7 @@ impl Image {
     pub(crate) fn write(&mut self, ino: Ino, block: u32, offset: usize, bytes: &Bytes) {
         let at = |block: u32| Key::new(ino, Part::Block(block));
         let found =
-            self.get(ino, Part::Block(block)).map(|object| (block, object)).or_else(|| self.run_over(ino, block));
+            self.get(ino, Part::Block(block)).map(|object| (block, object)).or_else(|| self.run_spanning(ino, block));
         let mut patched = match found {
             Some((_, Object::Patched(patched))) => patched,
             Some((start, Object::Run(run))) => self.split_run(ino, start, run, block),
@@ -283,7 +283,7 @@ impl Image {
     /// Removes the blocks from `first` up to `end`. A run that is only partly in this range keeps its other blocks. A
     /// run consists of consecutive blocks in one extent, and is stored under the first block's key.
     fn remove_blocks(&mut self, ino: Ino, first: u32, end: u32) {
-        let objects = self.run_over(ino, first).into_iter().chain(self.objects_in(ino, first, end));
+        let objects = self.run_spanning(ino, first).into_iter().chain(self.objects_in(ino, first, end));
         let run_of = |object| if let Object::Run(run) = object { Some(run) } else { None };
         let found: Vec<(u32, Option<Run>)> = objects.map(|(start, object)| (start, run_of(object))).collect();
 

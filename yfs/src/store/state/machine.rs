@@ -36,18 +36,18 @@ use super::image::{Image, Known, LockAge, Object};
 use super::keys::{Key, Part};
 use super::records;
 use super::replays::{self, Removed};
-use super::replication::UnderWay;
+use super::replication::SnapshotInProgress;
 use crate::model::change::{
-    BucketAddress, BucketUse, Change, Command, CopyId, Denial, Done, ExtentId, Join, MountId, Place, Record, Token,
-    Used,
+    BucketAddress, BucketUse, Change, Command, CopyId, Denial, Done, ExtentId, Join, MountId, Place, Record, SpaceUsed,
+    Token,
 };
 use crate::model::inode::{Ino, Inode, Time};
 use crate::model::service::Totals;
 
 /// Maximum number of objects that are removed along with their inode. [`Command::Reap`] removes the rest.
-const REMOVED_AT_ONCE: usize = 64;
+const REMOVE_BATCH_MAX: usize = 64;
 /// Maximum number of objects that one [`Command::Reap`] removes.
-const REAPED_AT_ONCE: usize = 1000;
+const REAP_BATCH_MAX: usize = 1000;
 
 /// The store's state.
 #[derive(Debug)]
@@ -55,7 +55,7 @@ pub(crate) struct Store {
     pub(super) head: Head,
     pub(super) image: Image,
     /// The snapshot that is being written.
-    pub(super) snapshot: Option<UnderWay>,
+    pub(super) snapshot: Option<SnapshotInProgress>,
     pub(super) disk: Box<dyn Disk>,
     pub(super) progress: Progress,
     /// The last op that the state included when this member most recently became the active primary.
@@ -126,7 +126,7 @@ impl Head {
     pub(crate) fn restore_as(&mut self, id: u128, image: &mut Image) {
         let mut dying = self.upgraded.take().unwrap_or_default().dying;
         for ino in std::mem::take(&mut self.mounts).into_values().flat_map(|mount| mount.open) {
-            if image.inode(ino).is_some_and(|inode| inode.links == 0) && !image.remove_inode(ino, REMOVED_AT_ONCE) {
+            if image.inode(ino).is_some_and(|inode| inode.links == 0) && !image.remove_inode(ino, REMOVE_BATCH_MAX) {
                 dying.insert(ino);
             }
         }
@@ -176,11 +176,11 @@ impl Store {
     }
 
     /// The used space, as mounts count it. A store with a database has no memory limit.
-    pub(crate) fn used(&self) -> Used {
+    pub(crate) fn used(&self) -> SpaceUsed {
         let Totals { object_bytes, used_bytes, .. } = self.image.totals;
         match self.head.upgraded {
-            Some(_) => Used { memory: 0, disk: object_bytes + used_bytes },
-            None => Used { memory: object_bytes, disk: used_bytes },
+            Some(_) => SpaceUsed { memory: 0, disk: object_bytes + used_bytes },
+            None => SpaceUsed { memory: object_bytes, disk: used_bytes },
         }
     }
 
@@ -280,11 +280,11 @@ impl Store {
         }
     }
 
-    /// Removes up to [`REAPED_AT_ONCE`] of a removed inode's remaining objects.
+    /// Removes up to [`REAP_BATCH_MAX`] of a removed inode's remaining objects.
     fn reap(&mut self) {
         let Some(Upgraded { dying, .. }) = &mut self.head.upgraded else { return };
         let Some(ino) = dying.get_min().copied() else { return };
-        let is_gone = self.image.remove_inode(ino, REAPED_AT_ONCE);
+        let is_gone = self.image.remove_inode(ino, REAP_BATCH_MAX);
         if is_gone {
             dying.remove(&ino);
         }
@@ -361,12 +361,12 @@ impl Store {
 
         // This denial changes nothing and keeps the mount, which stores its extents again and retries the commit (Y6).
         let mut changes = records.iter().flat_map(|record| &record.changes);
-        if let Some(extent) = changes.find_map(|change| self.lacks_copies(change)) {
+        if let Some(extent) = changes.find_map(|change| self.under_replicated_extent(change)) {
             return Err(Denial::FewCopies(extent));
         }
 
         for record in records {
-            let made = if is_replay { self.make_replayed(id, record) } else { self.make(id, record) };
+            let made = if is_replay { self.apply_replayed_record(id, record) } else { self.make(id, record) };
             if let Err(denial) = made {
                 self.remove(id);
                 return Err(denial);
@@ -379,7 +379,7 @@ impl Store {
     }
 
     /// Returns a change's extent if it is not on a majority of the members (Y6).
-    fn lacks_copies(&self, change: &Change) -> Option<ExtentId> {
+    fn under_replicated_extent(&self, change: &Change) -> Option<ExtentId> {
         let Change::Refer { extent, copies, .. } = change else { return None };
         let known = self.head.copies.values().filter(|copy| copies.contains(copy)).count();
         (known <= self.head.copies.len() / 2 && !self.head.is_in_bucket(*extent)).then_some(*extent)
@@ -404,7 +404,7 @@ impl Store {
     }
 
     /// Like [`Store::make`], but also rejects a change to a file that another mount has removed (Y13).
-    fn make_replayed(&mut self, id: MountId, record: Record) -> Result<(), Denial> {
+    fn apply_replayed_record(&mut self, id: MountId, record: Record) -> Result<(), Denial> {
         replays::check(&self.image, &record)?;
         self.make(id, record)
     }
@@ -451,7 +451,7 @@ impl Store {
             // A large file is removed in steps, so that it does not hold up other commands. The later steps need
             // `Command::Reap`, which is only available with a database.
             if let Some(upgraded) = &mut self.head.upgraded {
-                let is_gone = self.image.remove_inode(ino, REMOVED_AT_ONCE);
+                let is_gone = self.image.remove_inode(ino, REMOVE_BATCH_MAX);
                 if !is_gone {
                     upgraded.dying.insert(ino);
                 }

@@ -50,7 +50,7 @@ pub(super) fn check(image: &Image, record: &Record, lock_service: u32) -> Result
             return invalid("does not exist");
         }
 
-        if let Some(problem) = problem_of_values(change) {
+        if let Some(problem) = invalid_value_problem(change) {
             return invalid(problem);
         }
     }
@@ -75,7 +75,7 @@ fn changed_inode(change: &Change) -> Option<Ino> {
 
 /// Validates the lengths and offsets in a change, because they come from a client and [`make`] relies on them. Returns
 /// the problem, phrased to complete a sentence about the inode.
-fn problem_of_values(change: &Change) -> Option<&'static str> {
+fn invalid_value_problem(change: &Change) -> Option<&'static str> {
     match change {
         Change::Entry(_, name, _) | Change::Attribute(_, name, _) if name.is_empty() || name.len() > NAME_MAX_BYTES => {
             Some("gets an invalid name")

@@ -10,7 +10,7 @@ use crate::model::service::{DATABASE_REVISION, Marker, PATCH_REVISION, REPLAY_RE
 
 /// A snapshot that is being written.
 #[derive(Debug)]
-pub(super) enum UnderWay {
+pub(super) enum SnapshotInProgress {
     Whole(Box<Snapshot>),
     Marker(Marker),
 }
@@ -46,15 +46,15 @@ impl StateMachine for Store {
     }
 
     fn begin_snapshot(&mut self, budget_bytes: usize) -> SnapshotPart {
-        let whole = || UnderWay::Whole(Box::new(Snapshot::new(self.head.clone(), self.image.clone())));
-        self.snapshot = Some(self.marker().map_or_else(whole, UnderWay::Marker));
+        let whole = || SnapshotInProgress::Whole(Box::new(Snapshot::new(self.head.clone(), self.image.clone())));
+        self.snapshot = Some(self.marker().map_or_else(whole, SnapshotInProgress::Marker));
         self.next_snapshot_part(budget_bytes)
     }
 
     fn next_snapshot_part(&mut self, budget_bytes: usize) -> SnapshotPart {
         let part = match self.snapshot.as_mut().expect("a snapshot was begun") {
-            UnderWay::Whole(snapshot) => snapshot.next_part(budget_bytes),
-            &mut UnderWay::Marker(marker) => self.marker_part(marker),
+            SnapshotInProgress::Whole(snapshot) => snapshot.next_part(budget_bytes),
+            &mut SnapshotInProgress::Marker(marker) => self.marker_part(marker),
         };
         if part.is_last {
             self.snapshot = None;

@@ -91,7 +91,7 @@ impl Salvage {
     /// Makes the collected rows consistent. Returns the state, and one line for each loss.
     pub(crate) fn finish(mut self) -> (Head, Image, Vec<String>) {
         let mut losses = self.remove_incomplete();
-        self.replace_directories(&mut losses);
+        self.recreate_directories(&mut losses);
 
         // Collect the paths before removing any entries, so that the report can list the lost files.
         let mut paths = Paths::default();
@@ -173,7 +173,7 @@ impl Salvage {
     }
 
     /// Recreates the directories whose inodes are lost, with their remaining entries.
-    fn replace_directories(&mut self, losses: &mut BTreeMap<Ino, String>) {
+    fn recreate_directories(&mut self, losses: &mut BTreeMap<Ino, String>) {
         let mut lost: BTreeSet<Ino> = self.entries.iter().map(|(dir, ..)| *dir).chain([Ino::ROOT]).collect();
         lost.retain(|dir| !self.found.contains(dir));
         for (dir, name, entry) in self.entries.iter().filter(|(dir, ..)| lost.contains(dir)) {

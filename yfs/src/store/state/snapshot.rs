@@ -13,7 +13,7 @@ use super::image::{Image, Object};
 use super::keys::{self, Key};
 use super::machine::Head;
 
-const START: &[u8; 4] = b"YFS\x01";
+const MAGIC: &[u8; 4] = b"YFS\x01";
 
 /// A snapshot that is being written.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ impl Snapshot {
     pub(super) fn next_part(&mut self, budget_bytes: usize) -> SnapshotPart {
         let mut bytes = Vec::new();
         if let Some(head) = self.head.take() {
-            bytes.extend_from_slice(START);
+            bytes.extend_from_slice(MAGIC);
             append(&mut bytes, &head);
         }
         let mut rest = self.image.range(self.next.clone(), keys::EXTENTS);
@@ -52,7 +52,7 @@ fn append(bytes: &mut Vec<u8>, value: &impl serde::Serialize) {
 /// Reads a snapshot.
 pub(super) fn read(snapshot: &[u8]) -> Result<(Head, Image), String> {
     let malformed = |_| "the snapshot is damaged; replace this member, or restore a backup";
-    let Some(rest) = snapshot.strip_prefix(START) else {
+    let Some(rest) = snapshot.strip_prefix(MAGIC) else {
         return Err("the snapshot is not from a yfs store, or was written by a newer version; check --data-dir, or \
                     upgrade yfs"
             .into());

@@ -42,7 +42,7 @@ pub(super) fn seek(image: &Image, ino: Ino, from: u32, wants_data: bool) -> Stor
 
 /// Returns the pieces of a window that should move to new extents, each as its first block and block count. A window is
 /// an aligned range of a file, as large as the largest extent.
-pub(super) fn untidy(image: &Image, ino: Ino, window: u32) -> Vec<(u32, u32)> {
+pub(super) fn untidy_pieces(image: &Image, ino: Ino, window: u32) -> Vec<(u32, u32)> {
     let first = window.saturating_mul(EXTENT_MAX_BLOCKS);
     // The incomplete block at the end of the file stays where it is.
     let whole_blocks = image.inode(ino).map_or(0, |inode| block_of(inode.size));
@@ -52,13 +52,14 @@ pub(super) fn untidy(image: &Image, ino: Ino, window: u32) -> Vec<(u32, u32)> {
     }
 
     let blocks = image.blocks(ino, first, end);
-    let pieces = joined(blocks.iter().filter(|(_, block)| wastes_space(image, block)).map(|(number, _)| *number));
+    let pieces =
+        consecutive_runs(blocks.iter().filter(|(_, block)| wastes_space(image, block)).map(|(number, _)| *number));
     if pieces.len() < PIECES_MAX {
         return pieces;
     }
 
     // Each piece would become a small extent, so instead move every whole range between holes that contains a piece.
-    let mut whole = joined(blocks.iter().map(|(number, _)| *number));
+    let mut whole = consecutive_runs(blocks.iter().map(|(number, _)| *number));
     whole.retain(|(first, count)| pieces.iter().any(|(start, _)| (*first..first + count).contains(start)));
     whole
 }
@@ -73,7 +74,7 @@ fn wastes_space(image: &Image, block: &Block) -> bool {
 }
 
 /// Groups consecutive numbers into runs, each given as its first number and length.
-fn joined(numbers: impl Iterator<Item = u32>) -> Vec<(u32, u32)> {
+fn consecutive_runs(numbers: impl Iterator<Item = u32>) -> Vec<(u32, u32)> {
     let mut rows: Vec<(u32, u32)> = Vec::new();
     for number in numbers {
         match rows.last_mut() {

@@ -54,15 +54,15 @@ func (a *admissions) add() {
 	}
 }
 
-// arrive returns the admissions per second while visitors arrive at a fixed rate.
-func arrive(connect connector, rate, duration float64) float64 {
+// fixedRateThroughput returns the admissions per second while visitors arrive at a fixed rate.
+func fixedRateThroughput(connect connector, rate, duration float64) float64 {
 	admitted := admissions{end: time.Now().Add(seconds(duration))}
 	atRate(rate, int(rate*duration), func() { visit(connect, admitted.add) })
 	return float64(admitted.count.Load()) / duration
 }
 
-// sustain returns the admissions per second with a fixed number of visitors, each replaced only when it has finished.
-func sustain(connect connector, visitors int, duration float64) float64 {
+// closedLoopThroughput returns the admissions per second with a fixed number of visitors, each replaced only when it has finished.
+func closedLoopThroughput(connect connector, visitors int, duration float64) float64 {
 	admitted := admissions{end: time.Now().Add(seconds(duration))}
 	var running sync.WaitGroup
 	for range visitors {
@@ -76,8 +76,8 @@ func sustain(connect connector, visitors int, duration float64) float64 {
 	return float64(admitted.count.Load()) / duration
 }
 
-// gather starts holders at a fixed rate. Each keeps retrying until it holds a lock or time runs out.
-func gather(connect connector, rate float64, count int, limit float64) (locks []func() bool) {
+// startHolders starts holders at a fixed rate. Each keeps retrying until it holds a lock or time runs out.
+func startHolders(connect connector, rate float64, count int, limit float64) (locks []func() bool) {
 	ctx, cancel := context.WithTimeout(context.Background(), seconds(limit))
 	defer cancel()
 	var mu sync.Mutex

@@ -70,13 +70,13 @@ func main() {
 			fmt.Println(timeAcquire(clients[0], arguments).Seconds())
 		case "arrive":
 			must(fmt.Sscan(arguments, &rate, &duration))
-			fmt.Println(arrive(connect, rate, duration))
+			fmt.Println(fixedRateThroughput(connect, rate, duration))
 		case "sustain":
 			must(fmt.Sscan(arguments, &count, &duration))
-			fmt.Println(sustain(connect, count, duration))
+			fmt.Println(closedLoopThroughput(connect, count, duration))
 		case "gather":
 			must(fmt.Sscan(arguments, &rate, &count, &duration))
-			gathered := gather(connect, rate, count, duration)
+			gathered := startHolders(connect, rate, count, duration)
 			locks = append(locks, gathered...)
 			fmt.Println(len(gathered))
 		default:

@@ -9,7 +9,7 @@ use plumeria::Lock;
 use plumeria::blocking::{Client, Guard};
 
 /// Timeout for connecting and for acquiring.
-const ANSWER_MAX: Duration = Duration::from_secs(120);
+const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn main() -> Result<(), Box<dyn Error>> {
     let numbers: Vec<u64> = env::args().skip(1).map(|word| word.parse()).collect::<Result<_, _>>()?;
@@ -19,7 +19,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let mut arriving = Vec::new();
     for number in 0..clients {
         arriving.push(thread::spawn(move || {
-            let builder = Client::builder().lease(Duration::from_millis(lease_ms)).connect_timeout(ANSWER_MAX);
+            let builder = Client::builder().lease(Duration::from_millis(lease_ms)).connect_timeout(CALL_TIMEOUT);
             let client = builder.build_blocking()?;
             let guard = client.lock(lock("held", number).outage_grace(Duration::from_millis(grace_ms)))?;
             Ok::<(Client, Guard), plumeria::Error>((client, guard))
@@ -45,7 +45,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 }
 
 fn lock(prefix: &str, number: u64) -> Lock {
-    Lock::new(format!("{prefix}/{}-{number}", process::id())).timeout(ANSWER_MAX)
+    Lock::new(format!("{prefix}/{}-{number}", process::id())).timeout(CALL_TIMEOUT)
 }
 
 fn print_failures(count: usize) {

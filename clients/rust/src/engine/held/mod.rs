@@ -18,7 +18,7 @@ use super::sections::Sections;
 use super::timer::Timer;
 use super::{Error, Loss, Mutex, ProcessLocal};
 use crate::listener::Outcome;
-use grace::Work;
+use grace::WorkState;
 
 /// The acquisition of a lock or permit, until it is released, lost or dropped.
 pub struct Held {
@@ -44,7 +44,7 @@ struct State {
     sections: Arc<Sections>,
     /// Whether `sections` counts this acquisition.
     is_section: bool,
-    work: Work,
+    work: WorkState,
     /// Keeps a critical section's lock after its lease has expired (C11).
     running: Option<RunningSection>,
     /// Present until the token is first read, if the acquisition needs a token of its own (C3).
@@ -86,7 +86,7 @@ impl Held {
             guard,
             sections,
             is_section: false,
-            work: Work::default(),
+            work: WorkState::default(),
             running: None,
             receipt,
             is_read_late: false,
@@ -189,15 +189,15 @@ impl Held {
     /// See [`LockGuard::is_valid`]. This is for checks made by the application. A library should use [`Held::is_lost`]
     /// or [`Held::is_suspended`].
     pub fn is_valid(&self) -> bool {
-        self.shown(self.cause().is_none())
+        self.report_validity(self.invalid_cause().is_none())
     }
 
     /// Why the lock is invalid. `None` if it is valid.
-    fn cause(&self) -> Option<Loss> {
-        self.state.get().map_or(Some(Loss::Forked), |state| self.cause_in(&state.lock()))
+    fn invalid_cause(&self) -> Option<Loss> {
+        self.state.get().map_or(Some(Loss::Forked), |state| self.invalid_cause_in(&state.lock()))
     }
 
-    fn cause_in(&self, state: &State) -> Option<Loss> {
+    fn invalid_cause_in(&self, state: &State) -> Option<Loss> {
         match &state.guard {
             Err(loss) => Some(*loss),
             Ok(_) if self.deadline.is_some_and(|deadline| deadline <= Instant::now()) => Some(Loss::MaxHold),
@@ -216,7 +216,7 @@ impl Held {
         let left =
             self.state.get().and_then(|state| Some(state.lock().guard.as_ref().ok()?.valid_for())).unwrap_or_default();
         let left = self.deadline.map_or(left, |deadline| left.min(deadline.saturating_duration_since(Instant::now())));
-        self.shown(!left.is_zero());
+        self.report_validity(!left.is_zero());
         left
     }
 
@@ -225,13 +225,13 @@ impl Held {
         let Some(state) = self.state.get().map(|state| state.lock()) else { return self.error(Loss::Forked) };
         match self.loss_in(&state) {
             Some(loss) => self.error(loss),
-            None if self.has_grace => self.suspension(),
+            None if self.has_grace => self.suspended_error(),
             None => self.error(Loss::Released),
         }
     }
 
     fn error(&self, loss: Loss) -> Error {
-        (self.errors())(loss)
+        (self.loss_error_factory())(loss)
     }
 
     /// Makes a close wait until this acquisition is released, or until [`Held::end_section`] (C5). Returns false if a
@@ -265,7 +265,7 @@ impl Held {
     /// Fails if the lock was already invalid, unless a transfer ended its acquisition. See also [`Held::check_end`].
     pub fn release(&self) -> Result<(), Error> {
         let mut state = self.state.get().ok_or_else(|| self.error(Loss::Forked))?.lock();
-        let cause = self.cause_in(&state);
+        let cause = self.invalid_cause_in(&state);
         let checked = self.check_end_in(&state, cause);
 
         // Later calls on this acquisition fail with this reason.
@@ -294,8 +294,8 @@ impl Held {
             return Err(self.error(loss));
         }
         // An acquisition that is invalid but not lost is suspended (C14).
-        if self.has_grace && self.cause_in(&state).is_some() {
-            return Err(self.suspension());
+        if self.has_grace && self.invalid_cause_in(&state).is_some() {
+            return Err(self.suspended_error());
         }
         if let Ok(guard) = &state.guard {
             check_transfer(guard, within).map_err(|error| error.about(&self.name))?;
@@ -337,7 +337,7 @@ impl Held {
 
     /// See [`lock_client::Run::succeeded`]. Calls [`Held::confirm_end`] first.
     pub fn succeeded(&self) -> impl Future<Output = Result<(), Error>> + use<> {
-        let (before, after) = self.has_grace.then(|| (self.confirm_end(), self.until_valid())).unzip();
+        let (before, after) = self.has_grace.then(|| (self.confirm_end(), self.wait_until_valid())).unzip();
         let reported = self.call(|guard| async move { succeeded(&guard).await }.boxed());
         async move {
             OptionFuture::from(before).await.transpose()?;
@@ -367,7 +367,7 @@ impl Held {
     {
         let timer = self.state.get().and_then(|state| Some(Arc::clone(&state.lock().expiry.as_ref()?.1)));
         let limit = timer.zip(self.deadline);
-        let error = self.errors();
+        let error = self.loss_error_factory();
         self.call(|guard| {
             let wait = start(guard).map(|waited| waited.map_err(Loss::from));
             let limited = async move {
@@ -394,7 +394,7 @@ impl Held {
             state.calls.retain(|call| call.strong_count() > 0);
             state.calls.push(Arc::downgrade(&call));
         }
-        let error = self.errors();
+        let error = self.loss_error_factory();
         poll_fn(move |context| {
             let mut call = call.lock();
             call.waker.clone_from(context.waker());

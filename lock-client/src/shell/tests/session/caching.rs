@@ -85,11 +85,11 @@ impl User {
     }
 }
 
-const ROOMY: CacheLimits = CacheLimits { locks: 1000, ..LIMITS };
+const LARGE_CACHE: CacheLimits = CacheLimits { locks: 1000, ..LIMITS };
 
 #[test]
-fn a_client_starts_by_caching_and_stops_when_its_locks_move() {
-    user(ROOMY, false, |mut user| {
+fn a_client_caches_at_first_and_stops_when_its_locks_move_to_other_clients() {
+    user(LARGE_CACHE, false, |mut user| {
         assert_eq!(user.use_locks(0..100), 100);
         let kept = user.use_moving_locks();
         assert_eq!(kept, 100, "the second use was a success");
@@ -99,8 +99,8 @@ fn a_client_starts_by_caching_and_stops_when_its_locks_move() {
 }
 
 #[test]
-fn a_client_caches_again_when_its_locks_stay() {
-    user(ROOMY, false, |mut user| {
+fn a_client_resumes_caching_when_its_locks_stop_moving() {
+    user(LARGE_CACHE, false, |mut user| {
         assert!(user.use_moving_locks() < 10);
         let rounds = (1..=20).find(|_| user.use_locks(0..100) == 100);
         assert!(rounds.is_some_and(|rounds| rounds <= 12), "{rounds:?} rounds");
@@ -109,7 +109,7 @@ fn a_client_caches_again_when_its_locks_stay() {
 
 #[test]
 fn a_lock_that_was_reused_is_cached_again_after_a_revoke_while_other_locks_move() {
-    user(ROOMY, false, |mut user| {
+    user(LARGE_CACHE, false, |mut user| {
         user.use_locks(500..520);
         user.use_locks(500..520);
         assert!(user.use_moving_locks() < 10);
@@ -122,7 +122,7 @@ fn a_lock_that_was_reused_is_cached_again_after_a_revoke_while_other_locks_move(
 
 #[test]
 fn a_client_whose_locks_are_evicted_before_their_next_use_stops_caching() {
-    user(CacheLimits { idle_ns: 100 * MS, ..ROOMY }, false, |mut user| {
+    user(CacheLimits { idle_ns: 100 * MS, ..LARGE_CACHE }, false, |mut user| {
         assert_eq!(user.use_locks(0..50), 50);
         user.script.run(90);
         user.serve();
@@ -136,14 +136,18 @@ fn a_client_whose_locks_are_evicted_before_their_next_use_stops_caching() {
 
 #[test]
 fn a_hook_or_a_setting_overrides_the_score() {
-    user(ROOMY, true, |mut user| assert_eq!(user.use_moving_locks(), 100));
-    user(CacheLimits { caching: Caching::Always, ..ROOMY }, false, |mut user| assert_eq!(user.use_moving_locks(), 100));
-    user(CacheLimits { caching: Caching::Never, ..ROOMY }, true, |mut user| assert_eq!(user.use_locks(0..100), 0));
+    user(LARGE_CACHE, true, |mut user| assert_eq!(user.use_moving_locks(), 100));
+    user(CacheLimits { caching: Caching::Always, ..LARGE_CACHE }, false, |mut user| {
+        assert_eq!(user.use_moving_locks(), 100)
+    });
+    user(CacheLimits { caching: Caching::Never, ..LARGE_CACHE }, true, |mut user| {
+        assert_eq!(user.use_locks(0..100), 0)
+    });
 }
 
 #[test]
 fn a_client_gives_back_its_idle_locks_when_the_cluster_is_near_its_limit() {
-    user(CacheLimits { caching: Caching::Always, ..ROOMY }, false, |mut user| {
+    user(CacheLimits { caching: Caching::Always, ..LARGE_CACHE }, false, |mut user| {
         let stamp = user.script.stamps()[0];
         user.use_locks(0..50);
         user.script.run(1_100);
@@ -157,14 +161,14 @@ fn a_client_gives_back_its_idle_locks_when_the_cluster_is_near_its_limit() {
 
 impl User {
     /// Uses these locks in a loop until all of them are cached.
-    fn heat(&mut self, numbers: Range<u64>) {
+    fn make_hot(&mut self, numbers: Range<u64>) {
         self.script.client.set_cache_mode(CacheMode::Hot);
         let rounds = (1..=200).find(|_| self.use_locks(numbers.clone()) == numbers.clone().count());
         let acquisitions = rounds.expect("the locks become hot") * numbers.count();
         assert!((100..=160).contains(&acquisitions), "{acquisitions} uses");
     }
 
-    fn rest(&mut self, ms: u64) -> usize {
+    fn idle_for(&mut self, ms: u64) -> usize {
         self.script.run(ms);
         self.serve();
         self.held.len()
@@ -173,33 +177,33 @@ impl User {
 
 #[test]
 fn c1_hot_locks_stay_cached_until_they_are_unused_for_200_ms() {
-    user(ROOMY, false, |mut user| {
-        user.heat(0..20);
+    user(LARGE_CACHE, false, |mut user| {
+        user.make_hot(0..20);
         let last_token = user.last_token;
-        assert_eq!(user.rest(150), 20);
+        assert_eq!(user.idle_for(150), 20);
         assert_eq!((user.use_locks(0..5), user.last_token), (5, last_token));
-        assert_eq!([user.rest(60), user.rest(130), user.rest(20)], [5, 5, 0]);
+        assert_eq!([user.idle_for(60), user.idle_for(130), user.idle_for(20)], [5, 5, 0]);
         assert_eq!(user.use_locks(100..110), 0, "a hot client keeps no lock that it uses once");
     });
 }
 
 #[test]
-fn c1_a_hot_lock_stays_cached_after_an_explicit_use() {
-    user(ROOMY, false, |mut user| {
-        user.heat(0..2);
+fn c1_a_hot_lock_stays_cached_after_an_acquisition_with_explicit_caching() {
+    user(LARGE_CACHE, false, |mut user| {
+        user.make_hot(0..2);
         user.script.client.set_cache_mode(CacheMode::Explicit);
         user.use_locks(0..1);
-        assert_eq!((user.rest(1_000), user.held.contains_key(&numbered(0))), (1, true));
+        assert_eq!((user.idle_for(1_000), user.held.contains_key(&numbered(0))), (1, true));
     });
 }
 
 #[test]
-fn c1_a_hot_lock_is_released_at_the_end_of_a_long_use() {
-    user(ROOMY, false, |mut user| {
-        user.heat(0..1);
+fn c1_a_hot_lock_is_released_after_a_long_acquisition() {
+    user(LARGE_CACHE, false, |mut user| {
+        user.make_hot(0..1);
         let guard = user.script.client.acquire(&numbered(0), Exclusive).now_or_never().expect("it is cached");
-        assert_eq!(user.rest(1_500), 1);
+        assert_eq!(user.idle_for(1_500), 1);
         drop(guard);
-        assert_eq!(user.rest(0), 0);
+        assert_eq!(user.idle_for(0), 0);
     });
 }

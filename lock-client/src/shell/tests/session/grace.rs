@@ -18,8 +18,8 @@ impl Script {
     }
 
     /// User 'a' holds the lock with token 5 and a grace period.
-    fn use_with_grace(&mut self) {
-        self.use_lock(5);
+    fn hold_with_grace(&mut self) {
+        self.hold_lock(5);
         self.give_grace('a');
     }
 
@@ -44,7 +44,7 @@ impl Script {
 #[test]
 fn c14_a_suspended_guard_keeps_its_lock_and_is_valid_again_after_each_outage() {
     script(|mut script| {
-        script.use_with_grace();
+        script.hold_with_grace();
         script.acquire(Exclusive, 'b');
         for _ in 0..2 {
             script.suspend_for(59_000);
@@ -52,7 +52,7 @@ fn c14_a_suspended_guard_keeps_its_lock_and_is_valid_again_after_each_outage() {
             assert!(script.guard('a').lost().now_or_never().is_none());
             script.resume(revoke(5));
             assert_eq!((script.confirmed('a'), script.guard('a').valid_for().as_millis()), (Some(Ok(())), 9_000));
-            assert!(script.keeps_lock() && !script.has('b'));
+            assert!(script.keeps_lock() && !script.has_guard('b'));
         }
         script.drop_guards('a');
         assert!(script.is_flushing());
@@ -60,9 +60,9 @@ fn c14_a_suspended_guard_keeps_its_lock_and_is_valid_again_after_each_outage() {
 }
 
 #[test]
-fn c14_at_the_end_of_the_grace_the_loss_is_signalled_and_the_lock_goes_back() {
+fn c14_when_the_grace_period_expires_the_loss_is_signalled_and_the_lock_is_released() {
     script(|mut script| {
-        script.use_with_grace();
+        script.hold_with_grace();
         let guard = script.guards.remove(&'a').expect("a guard").remove(0);
         script.suspend_for(59_000);
         let mut lost = Box::pin(guard.lost());
@@ -77,9 +77,9 @@ fn c14_at_the_end_of_the_grace_the_loss_is_signalled_and_the_lock_goes_back() {
 }
 
 #[test]
-fn c14_a_block_keeps_its_lock_after_the_end_of_its_grace() {
+fn c14_a_section_keeps_its_lock_after_its_grace_period_expires() {
     script(|mut script| {
-        script.use_with_grace();
+        script.hold_with_grace();
         let section = RunningSection::begin(script.guard('a'));
         script.suspend_for(59_000);
         assert!(!section.is_lost());
@@ -93,9 +93,9 @@ fn c14_a_block_keeps_its_lock_after_the_end_of_its_grace() {
 }
 
 #[test]
-fn c14_a_forced_release_during_the_suspension_loses_the_guard() {
+fn c14_a_suspended_guard_is_lost_on_a_forced_release() {
     script(|mut script| {
-        script.use_with_grace();
+        script.hold_with_grace();
         script.suspend_for(1_000);
         script.resume(vec![Notice::Forced { name: name(), token: FencingToken(5) }]);
         assert_eq!(script.confirmed('a'), Some(Err(Loss::Forced)));
@@ -105,9 +105,9 @@ fn c14_a_forced_release_during_the_suspension_loses_the_guard() {
 }
 
 #[test]
-fn c14_the_end_of_the_session_loses_a_suspended_guard() {
+fn c14_a_suspended_guard_is_lost_when_the_session_ends() {
     script(|mut script| {
-        script.use_with_grace();
+        script.hold_with_grace();
         script.suspend_for(1_000);
         script.connect();
         script.event(renewed(Err(Refusal::SessionGone), Load::default()));
@@ -117,9 +117,9 @@ fn c14_the_end_of_the_session_loses_a_suspended_guard() {
 }
 
 #[test]
-fn c14_an_answer_whose_own_lease_is_over_confirms_nothing() {
+fn c14_an_answer_with_an_already_expired_lease_confirms_nothing() {
     script(|mut script| {
-        script.use_with_grace();
+        script.hold_with_grace();
         script.suspend_for(1_000);
         script.connect();
         script.advance(9_000);
@@ -129,9 +129,9 @@ fn c14_an_answer_whose_own_lease_is_over_confirms_nothing() {
 }
 
 #[test]
-fn c14_readers_join_a_resumed_one_and_a_grant_with_a_lost_reader_is_not_cached() {
+fn c14_readers_join_a_resumed_reader_and_a_grant_with_a_lost_reader_is_not_cached() {
     script(|mut script| {
-        script.use_lock(5);
+        script.hold_lock(5);
         script.drop_guards('a');
         script.acquire(Shared, 'a');
         script.acquire(Shared, 'b');
@@ -149,9 +149,9 @@ fn c14_readers_join_a_resumed_one_and_a_grant_with_a_lost_reader_is_not_cached()
 }
 
 #[test]
-fn c14_a_close_loses_a_resumed_guard_and_waits_for_its_promise() {
+fn c14_close_invalidates_a_resumed_guard_and_waits_out_its_guaranteed_validity() {
     script(|mut script| {
-        script.use_with_grace();
+        script.hold_with_grace();
         script.suspend_for(1_000);
         script.resume(Vec::new());
         assert!(!script.guard('a').valid_for().is_zero());
@@ -166,7 +166,7 @@ fn c14_a_close_loses_a_resumed_guard_and_waits_for_its_promise() {
 }
 
 #[test]
-fn c14_a_permit_is_valid_again_unless_an_operator_has_taken_it() {
+fn c14_a_permit_becomes_valid_again_unless_it_was_force_released() {
     script(|mut script| {
         let mut permit = script.permit();
         permit.set_outage_grace(GRACE);

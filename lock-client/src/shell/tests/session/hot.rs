@@ -14,7 +14,7 @@ fn hot_script(run: impl Fn(Script) + Send + Sync + 'static) {
 #[test]
 fn c1_a_lock_that_another_client_wants_to_share_is_released_and_not_downgraded() {
     hot_script(|mut script| {
-        script.use_lock(5);
+        script.hold_lock(5);
         script.notices(vec![Notice::Revoke { name: name(), token: FencingToken(5), target: Some(Shared) }]);
         script.drop_guards('a');
         assert_eq!(script.submitted()[0].1[0].1, "release 5");
@@ -22,7 +22,7 @@ fn c1_a_lock_that_another_client_wants_to_share_is_released_and_not_downgraded()
 }
 
 #[test]
-fn c1_a_grant_whose_waiter_left_while_the_lease_was_over_is_released() {
+fn c1_a_grant_whose_waiter_left_while_the_lease_was_expired_is_released() {
     hot_script(|mut script| {
         script.acquire(Exclusive, 'a');
         let batch = script.submitted()[0].0;

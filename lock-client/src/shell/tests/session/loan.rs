@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn finishing_a_guard_keeps_the_loan_like_a_drop() {
     script(|mut script| {
-        script.use_lock(5);
+        script.hold_lock(5);
         // Counts the mutex and atomic operations in the last of three acquisitions.
         let mut operations = |end: fn(LockGuard)| {
             let counts = [(); 3].map(|()| {

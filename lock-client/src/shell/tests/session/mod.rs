@@ -33,7 +33,7 @@ use crate::core::session::Session;
 use crate::core::session_events::{CacheLimits, SessionEvent, Stage};
 use crate::error::{AcquireError, CloseError};
 use crate::shell::locks::guard::LockGuard;
-use crate::shell::locks::table::VISITS_TO_ALL;
+use crate::shell::locks::table::FULL_SCAN_COUNT;
 use crate::shell::simulated::{ClientEffect, SimulatedClient};
 use Mode::{Exclusive, Shared};
 
@@ -203,7 +203,7 @@ impl Script {
     }
 
     /// Like [`Script::run`], with a server that answers status calls and so is not silent.
-    fn run_awake(&mut self, ms: u64) {
+    fn run_answering_status(&mut self, ms: u64) {
         for _ in 0..ms / 100 {
             let is_status = |effect: &mut _| matches!(effect, ClientEffect::Clerk(ClerkEffect::AskMembers));
             if self.effects.extract_if(.., is_status).count() > 0 {
@@ -272,7 +272,7 @@ impl Script {
     }
 
     /// Rejects the last request to attach sessions. Returns its address if it belongs to a search.
-    fn refuse_attach(&mut self, refusal: Refusal) -> Option<Endpoint> {
+    fn reject_attach(&mut self, refusal: Refusal) -> Option<Endpoint> {
         self.answer_attach(|_| Err(refusal)).0
     }
 
@@ -317,14 +317,14 @@ impl Script {
     }
 
     /// One user holds the lock exclusively, with this fencing token.
-    fn use_lock(&mut self, token: u64) {
+    fn hold_lock(&mut self, token: u64) {
         self.acquire(Exclusive, 'a');
         let batch = self.submitted()[0].0;
         self.answer(batch, granted(token));
-        assert!(self.has('a'));
+        assert!(self.has_guard('a'));
     }
 
-    fn has(&self, user: char) -> bool {
+    fn has_guard(&self, user: char) -> bool {
         self.guards.contains_key(&user)
     }
 
@@ -410,7 +410,7 @@ impl Script {
         self.any(|effect| matches!(effect, ClientEffect::Flush(_)))
     }
 
-    fn is_told(&self, event: SessionEvent) -> bool {
+    fn was_notified(&self, event: SessionEvent) -> bool {
         self.any(|effect| matches!(effect, ClientEffect::Tell(told) if *told == event))
     }
 
@@ -420,9 +420,9 @@ impl Script {
 }
 
 #[test]
-fn l21_a_guard_says_how_long_it_is_valid_and_becomes_invalid_without_any_event() {
+fn l21_a_guard_reports_its_remaining_time_and_becomes_invalid_without_any_event() {
     script(|mut script| {
-        script.use_lock(5);
+        script.hold_lock(5);
         let left = |script: &Script| script.guards[&'a'][0].valid_for().as_millis();
         assert_eq!(left(&script), 9_000);
         script.advance(8_999);
@@ -433,37 +433,37 @@ fn l21_a_guard_says_how_long_it_is_valid_and_becomes_invalid_without_any_event()
 }
 
 #[test]
-fn l9_the_client_treats_its_lease_as_over_a_margin_earlier_than_the_server() {
+fn l9_the_client_expires_its_lease_a_safety_margin_before_the_server() {
     script(|mut script| {
-        script.use_lock(5);
+        script.hold_lock(5);
         script.advance(9_500);
         assert!(!script.is_valid('a'), "a twentieth of the lease before its end");
     });
 }
 
 #[test]
-fn l9_a_step_of_real_time_ends_guards_only_if_it_uses_up_the_lease() {
+fn l9_a_wall_clock_jump_invalidates_guards_only_if_it_uses_up_the_lease() {
     script(|mut script| {
-        script.use_lock(5);
+        script.hold_lock(5);
         script.now.real_ns += 2_000 * MS;
         script.settle();
         assert_eq!(script.guards[&'a'][0].valid_for().as_millis(), 7_000);
         script.now.real_ns += 7_000 * MS;
         assert!(!script.is_valid('a'));
         script.settle();
-        assert!(script.is_told(SessionEvent::Suspended));
+        assert!(script.was_notified(SessionEvent::Suspended));
         script.stamps();
         script.run(2_000);
         script.renew_newest(Vec::new());
-        assert!(script.is_told(SessionEvent::Resumed));
+        assert!(script.was_notified(SessionEvent::Resumed));
         assert!(!script.is_valid('a'), "a guard that died stays dead");
     });
 }
 
 #[test]
-fn l10_guards_that_died_with_the_lease_stay_dead_when_the_lease_is_renewed() {
+fn l10_guards_invalidated_by_lease_expiry_stay_invalid_when_the_lease_is_renewed() {
     script(|mut script| {
-        script.use_lock(5);
+        script.hold_lock(5);
         script.advance(9_000);
         script.disconnect();
         script.connect();
@@ -477,7 +477,7 @@ fn l10_guards_that_died_with_the_lease_stay_dead_when_the_lease_is_renewed() {
 #[test]
 fn l10_a_cached_lock_that_was_in_use_when_the_lease_ran_out_is_given_back() {
     script(|mut script| {
-        script.use_lock(5);
+        script.hold_lock(5);
         script.drop_guards('a');
         script.acquire(Exclusive, 'b');
         script.advance(9_000);
@@ -493,11 +493,11 @@ fn l10_a_cached_lock_that_was_in_use_when_the_lease_ran_out_is_given_back() {
 #[test]
 fn a_revoke_waits_for_the_user_of_a_cached_lock() {
     script(|mut script| {
-        script.use_lock(5);
+        script.hold_lock(5);
         script.drop_guards('a');
         script.acquire(Exclusive, 'b');
         script.notices(revoke(5));
-        assert!(script.has('b') && !script.is_flushing());
+        assert!(script.has_guard('b') && !script.is_flushing());
         script.drop_guards('b');
         assert!(script.is_flushing());
     });
@@ -506,17 +506,17 @@ fn a_revoke_waits_for_the_user_of_a_cached_lock() {
 #[test]
 fn l10_a_suspended_session_serves_no_user_and_flushes_nothing() {
     script(|mut script| {
-        script.use_lock(5);
+        script.hold_lock(5);
         script.drop_guards('a');
         script.advance(9_000);
         script.settle();
         script.acquire(Exclusive, 'b');
         script.notices(revoke(5));
-        assert!(!script.has('b') && !script.is_flushing());
+        assert!(!script.has_guard('b') && !script.is_flushing());
         script.disconnect();
         script.connect();
         script.renew_newest(Vec::new());
-        assert!(script.has('b'), "it waited before the revoke came");
+        assert!(script.has_guard('b'), "it waited before the revoke came");
         script.drop_guards('b');
         assert!(script.is_flushing());
     });
@@ -525,26 +525,26 @@ fn l10_a_suspended_session_serves_no_user_and_flushes_nothing() {
 #[test]
 fn a_client_never_visits_all_its_locks_at_once_before_it_closes() {
     script(|mut script| {
-        script.use_lock(5);
-        let before = VISITS_TO_ALL.get();
+        script.hold_lock(5);
+        let before = FULL_SCAN_COUNT.get();
         script.advance(9_000);
         script.disconnect();
         script.connect();
         script.renew_newest(Vec::new());
-        assert!(script.is_told(SessionEvent::Suspended) && script.is_told(SessionEvent::Resumed));
+        assert!(script.was_notified(SessionEvent::Suspended) && script.was_notified(SessionEvent::Resumed));
         // Long enough for a cache sweep, and for asking again about queued locks.
         for _ in 0..40 {
             script.run(2_000);
             script.renew_newest(Vec::new());
         }
-        assert_eq!(VISITS_TO_ALL.get(), before);
+        assert_eq!(FULL_SCAN_COUNT.get(), before);
         drop(script.client.close().now_or_never());
-        assert!(VISITS_TO_ALL.get() > before);
+        assert!(FULL_SCAN_COUNT.get() > before);
     });
 }
 
 #[test]
-fn a_request_whose_answer_was_lost_is_sent_again_under_the_same_number() {
+fn a_request_whose_answer_was_lost_is_resent_with_the_same_number() {
     script(|mut script| {
         script.acquire(Exclusive, 'a');
         let first = script.submitted().remove(0);
@@ -553,14 +553,14 @@ fn a_request_whose_answer_was_lost_is_sent_again_under_the_same_number() {
         let again = script.submitted().remove(0);
         assert_eq!(again.1, first.1);
         script.answer(again.0, granted(5));
-        assert!(script.has('a'));
+        assert!(script.has_guard('a'));
     });
 }
 
 #[test]
 fn request_numbers_continue_after_a_broken_connection() {
     script(|mut script| {
-        script.use_lock(5);
+        script.hold_lock(5);
         script.disconnect();
         script.connect();
         script.notices(revoke(5));
@@ -571,31 +571,31 @@ fn request_numbers_continue_after_a_broken_connection() {
 }
 
 #[test]
-fn a_grant_notice_that_overtakes_the_answer_queued_is_not_lost() {
+fn a_grant_notice_that_overtakes_the_queued_answer_is_not_lost() {
     script(|mut script| {
         script.acquire(Exclusive, 'a');
         let (batch, requests) = script.submitted().remove(0);
         let acquire = RequestNumber(requests[0].0);
         let token = FencingToken(5);
         script.notices(vec![Notice::Granted { name: name(), acquire, token, others_waiting: false }]);
-        assert!(script.has('a'));
+        assert!(script.has_guard('a'));
         script.answer(batch, Outcome::Queued);
         script.acquire(Shared, 'b');
-        assert!(!script.has('b') && script.submitted().is_empty(), "the lock is in use");
+        assert!(!script.has_guard('b') && script.submitted().is_empty(), "the lock is in use");
     });
 }
 
 #[test]
 fn l16_a_session_is_attached_again_if_a_revoke_comes_only_with_a_keep_alive() {
     script(|mut script| {
-        script.use_lock(5);
+        script.hold_lock(5);
         script.effects.retain(|effect| matches!(effect, ClientEffect::Clerk(ClerkEffect::Renew(_))));
         script.renew_newest(revoke(5));
         script.run(250);
         assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::Attach(_))));
     });
     script(|mut script| {
-        script.use_lock(5);
+        script.hold_lock(5);
         script.effects.retain(|effect| matches!(effect, ClientEffect::Clerk(ClerkEffect::Renew(_))));
         script.renew_newest(revoke(5));
         script.notices(revoke(5));
@@ -605,9 +605,9 @@ fn l16_a_session_is_attached_again_if_a_revoke_comes_only_with_a_keep_alive() {
 }
 
 #[test]
-fn l23_a_guard_taken_by_force_dies_at_once_and_its_end_is_confirmed_when_it_is_dropped() {
+fn l23_a_forced_release_invalidates_the_guard_at_once_and_is_confirmed_when_it_is_dropped() {
     script(|mut script| {
-        script.use_lock(5);
+        script.hold_lock(5);
         script.renew_newest(vec![Notice::Forced { name: name(), token: FencingToken(5) }]);
         assert!(!script.is_valid('a') && !script.is_flushing());
         assert!(script.submitted().is_empty(), "its user may still write");
@@ -617,9 +617,9 @@ fn l23_a_guard_taken_by_force_dies_at_once_and_its_end_is_confirmed_when_it_is_d
 }
 
 #[test]
-fn l23_the_end_of_a_grant_by_force_is_confirmed_after_a_lease_if_its_guard_is_never_dropped() {
+fn l23_a_forced_release_is_confirmed_after_a_lease_if_the_guard_is_never_dropped() {
     script(|mut script| {
-        script.use_lock(5);
+        script.hold_lock(5);
         let mut confirmed_ms = None;
         for ms in (1_000..15_000).step_by(1_000) {
             script.run(1_000);
@@ -667,7 +667,7 @@ fn a_client_whose_primary_hangs_goes_to_the_new_one_within_half_a_second() {
 }
 
 #[test]
-fn a_client_whose_primary_hangs_before_it_has_reported_its_view_goes_to_the_new_one_as_fast() {
+fn failover_is_just_as_fast_if_the_primary_hangs_before_reporting_its_view() {
     script(|mut script| script.follows_view_change());
 }
 
@@ -698,7 +698,7 @@ fn a_client_that_has_reconnected_gives_its_new_primary_half_a_second() {
 }
 
 #[test]
-fn members_that_the_server_names_are_tried_after_the_configured_servers() {
+fn members_reported_by_the_server_are_tried_after_the_configured_servers() {
     script(|mut script| {
         assert!(script.any_clerk(|effect| matches!(effect, ClerkEffect::AskMembers)), "asked on a new connection");
         script.event(ClerkEvent::Members(Some(view(1, 4, [4, 5]))));
@@ -715,7 +715,7 @@ fn members_that_the_server_names_are_tried_after_the_configured_servers() {
 #[test]
 fn a_close_flushes_first_and_follows_the_hint_of_a_server_that_is_not_the_primary() {
     script(|mut script| {
-        script.use_lock(5);
+        script.hold_lock(5);
         script.acquire(Exclusive, 'b');
         let mut close = script.client.close();
         assert!((&mut close).now_or_never().is_none());
@@ -739,7 +739,7 @@ fn a_close_flushes_first_and_follows_the_hint_of_a_server_that_is_not_the_primar
 }
 
 #[test]
-fn a_busy_server_is_asked_again_to_end_the_session_and_a_refusal_ends_it_on_this_side() {
+fn a_close_is_retried_on_a_busy_server_and_ends_the_session_locally_if_rejected() {
     script(|mut script| {
         let mut close = script.client.close();
         assert!((&mut close).now_or_never().is_none());
@@ -760,10 +760,10 @@ fn a_busy_server_is_asked_again_to_end_the_session_and_a_refusal_ends_it_on_this
 #[test]
 fn a_session_that_the_server_ended_is_lost_with_its_guards_and_waiters() {
     script(|mut script| {
-        script.use_lock(5);
+        script.hold_lock(5);
         script.acquire(Shared, 'b');
         script.event(renewed(Err(Refusal::SessionGone), Load::default()));
-        assert!(!script.is_valid('a') && script.is_told(SessionEvent::Lost));
+        assert!(!script.is_valid('a') && script.was_notified(SessionEvent::Lost));
         script.acquire(Shared, 'c');
         assert_eq!(
             (&script.errors[&'b'], &script.errors[&'c']),
@@ -799,7 +799,7 @@ impl Script {
 #[test]
 fn a_lock_set_is_requested_when_the_last_of_its_locks_is_released_and_granted_by_one_answer() {
     script(|mut script| {
-        script.use_lock(3);
+        script.hold_lock(3);
         script.acquire_both();
         assert!(script.submitted().is_empty(), "one of them is in use");
         script.drop_guards('a');
@@ -816,9 +816,9 @@ fn a_lock_set_is_requested_when_the_last_of_its_locks_is_released_and_granted_by
 }
 
 #[test]
-fn a_lock_set_that_its_user_gave_up_is_not_requested() {
+fn an_abandoned_lock_set_is_not_requested() {
     script(|mut script| {
-        script.use_lock(3);
+        script.hold_lock(3);
         script.acquire_both();
         script.waiting.clear();
         script.settle();
@@ -828,9 +828,9 @@ fn a_lock_set_that_its_user_gave_up_is_not_requested() {
 }
 
 #[test]
-fn a_lock_set_fails_at_once_if_the_server_refuses_one_of_its_later_locks() {
+fn a_lock_set_fails_at_once_if_the_server_rejects_one_of_its_later_locks() {
     script(|mut script| {
-        script.use_lock(3);
+        script.hold_lock(3);
         let other = LockName::new("other").expect("a name");
         let acquire = script.client.acquire(&other, Exclusive);
         script.waiting.insert('c', async move { Ok(vec![acquire.await?]) }.boxed());

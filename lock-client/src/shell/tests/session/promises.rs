@@ -10,8 +10,8 @@ use crate::shell::validity::Loss;
 
 impl Script {
     /// User 'a' holds the lock with token 5, and has read that its guard is valid for 9 s.
-    fn guarantee(&mut self) {
-        self.use_lock(5);
+    fn hold_with_guarantee(&mut self) {
+        self.hold_lock(5);
         assert_eq!(self.guards[&'a'][0].valid_for().as_millis(), 9_000);
     }
 
@@ -29,7 +29,7 @@ impl Script {
     fn step_wall_clock(&mut self) {
         self.now.real_ns += 9_000 * MS;
         self.run_renewed(3_000);
-        assert!(self.is_told(SessionEvent::Resumed) && !self.is_valid('a'));
+        assert!(self.was_notified(SessionEvent::Resumed) && !self.is_valid('a'));
     }
 
     pub(super) fn keeps_lock(&mut self) -> bool {
@@ -47,14 +47,14 @@ impl Script {
 }
 
 #[test]
-fn l28_after_a_step_of_the_time_of_day_a_lock_in_use_is_kept_for_the_reported_time() {
+fn l28_after_a_wall_clock_jump_a_lock_in_use_is_kept_for_the_reported_time() {
     script(|mut script| {
-        script.guarantee();
+        script.hold_with_guarantee();
         script.acquire(Shared, 'b');
         script.notices(revoke(5));
         script.step_wall_clock();
         script.run_renewed(5_900);
-        assert!(script.keeps_lock() && !script.has('b'));
+        assert!(script.keeps_lock() && !script.has_guard('b'));
         script.run_renewed(200);
         script.flush();
         assert_eq!(script.submitted()[0].1[0].1, "release 5");
@@ -62,9 +62,9 @@ fn l28_after_a_step_of_the_time_of_day_a_lock_in_use_is_kept_for_the_reported_ti
 }
 
 #[test]
-fn l28_after_a_step_of_the_time_of_day_a_lock_is_released_when_its_last_guard_is_dropped() {
+fn l28_after_a_wall_clock_jump_a_lock_is_released_when_its_last_guard_is_dropped() {
     script(|mut script| {
-        script.use_lock(5);
+        script.hold_lock(5);
         script.drop_guards('a');
         script.acquire(Shared, 'a');
         script.acquire(Shared, 'b');
@@ -77,9 +77,9 @@ fn l28_after_a_step_of_the_time_of_day_a_lock_is_released_when_its_last_guard_is
 }
 
 #[test]
-fn l28_a_forced_end_after_a_step_of_the_time_of_day_is_confirmed_when_the_guard_is_dropped() {
+fn l28_a_forced_release_after_a_wall_clock_jump_is_confirmed_when_the_guard_is_dropped() {
     script(|mut script| {
-        script.guarantee();
+        script.hold_with_guarantee();
         script.step_wall_clock();
         script.notices(vec![Notice::Forced { name: name(), token: FencingToken(5) }]);
         assert!(script.keeps_lock());
@@ -92,7 +92,7 @@ fn l28_a_forced_end_after_a_step_of_the_time_of_day_is_confirmed_when_the_guard_
 fn l28_a_close_waits_until_the_guard_is_dropped_or_the_reported_time_has_passed() {
     for drops in [false, true] {
         script(move |mut script| {
-            script.guarantee();
+            script.hold_with_guarantee();
             let mut close = script.client.close();
             script.poll(&mut close);
             script.notices(revoke(5));
@@ -112,9 +112,9 @@ fn l28_a_close_waits_until_the_guard_is_dropped_or_the_reported_time_has_passed(
 }
 
 #[test]
-fn l28_a_close_does_not_wait_for_the_promise_to_a_user_that_has_stopped() {
+fn l28_close_does_not_wait_out_the_guarantee_of_a_user_that_has_stopped() {
     script(|mut script| {
-        script.guarantee();
+        script.hold_with_guarantee();
         script.drop_guards('a');
         script.acquire(Exclusive, 'b');
         assert!(script.guards[&'b'][0].is_valid());
@@ -125,9 +125,9 @@ fn l28_a_close_does_not_wait_for_the_promise_to_a_user_that_has_stopped() {
 }
 
 #[test]
-fn l28_abandoning_a_session_waits_for_the_promise_and_releases_nothing() {
+fn l28_abandoning_a_session_waits_out_the_guarantee_and_releases_nothing() {
     script(|mut script| {
-        script.guarantee();
+        script.hold_with_guarantee();
         let mut abandon = script.client.abandon_now();
         script.poll(&mut abandon);
         script.notices(revoke(5));
@@ -141,9 +141,9 @@ fn l28_abandoning_a_session_waits_for_the_promise_and_releases_nothing() {
 }
 
 #[test]
-fn l28_abandoning_a_session_waits_for_a_hook_that_has_read_its_time() {
+fn l28_abandoning_a_session_waits_for_a_hook_that_has_read_its_remaining_time() {
     script(|mut script| {
-        script.use_lock(5);
+        script.hold_lock(5);
         script.drop_guards('a');
         script.notices(revoke(5));
         let reads = |effect: &_| matches!(effect, ClientEffect::Flush(call) if !call.valid_for().is_zero());
@@ -172,12 +172,12 @@ impl Script {
 }
 
 #[test]
-fn l10_a_permit_that_died_with_the_lease_stays_dead_when_the_lease_is_renewed() {
+fn l10_a_permit_invalidated_by_lease_expiry_stays_invalid_when_the_lease_is_renewed() {
     script(|mut script| {
         let permit = script.permit();
         script.now.real_ns += 9_000 * MS;
         script.run_renewed(3_000);
-        assert!(script.is_told(SessionEvent::Resumed) && !script.client.lease_left(script.now).is_zero());
+        assert!(script.was_notified(SessionEvent::Resumed) && !script.client.lease_left(script.now).is_zero());
         // This is the first time the permit is asked, so it cannot remember an earlier answer.
         assert_eq!((permit.valid_for(), permit.loss()), (Duration::ZERO, Some(Loss::LeaseEnded)));
     });
@@ -185,11 +185,11 @@ fn l10_a_permit_that_died_with_the_lease_stays_dead_when_the_lease_is_renewed() 
 
 /// A user's thread asks for the remaining time while the clerk thread handles a renewal with a forced release.
 #[test]
-fn l28_a_lock_or_permit_that_was_taken_by_force_never_reports_the_renewed_lease() {
+fn l28_a_force_released_lock_or_permit_never_reports_the_renewed_lease() {
     let run = || {
         let mut script = Script::new(LIMITS, false);
         let permit = script.permit();
-        script.use_lock(5);
+        script.hold_lock(5);
         let guard = script.guards.remove(&'a').and_then(|mut guards| guards.pop()).expect("a guard");
         script.renew_newest(Vec::new());
         script.run(2_100);

@@ -9,7 +9,7 @@ use crate::shell::simulated::Companion;
 
 impl Script {
     /// Opens and attaches additional sessions, numbered from 100.
-    fn companions(&mut self, count: u64) -> Vec<Companion> {
+    fn open_extra_sessions(&mut self, count: u64) -> Vec<Companion> {
         let mut all = Vec::new();
         for id in 100..100 + count {
             let session = Session::opened(Opened { session: SessionId(id), lease_ms: 10_000 }, self.now);
@@ -51,7 +51,7 @@ fn granted_lease(KeepAlive { stamp, .. }: KeepAlive) -> Result<Renewed, Refusal>
 #[test]
 fn l30_no_session_sends_on_a_new_connection_before_all_are_attached() {
     script(|mut script| {
-        let _companions = script.companions(2);
+        let _companions = script.open_extra_sessions(2);
         script.disconnect();
         script.effects.clear();
         script.welcome();
@@ -63,11 +63,11 @@ fn l30_no_session_sends_on_a_new_connection_before_all_are_attached() {
 }
 
 #[test]
-fn a_refused_attach_leads_to_the_primary_and_an_unanswered_one_to_the_next_server() {
+fn a_rejected_attach_leads_to_the_primary_and_an_unanswered_one_to_the_next_server() {
     script(|mut script| {
         script.disconnect();
         script.welcome();
-        script.refuse_attach(Refusal::NotPrimary { hint: Some("h:3".into()) });
+        script.reject_attach(Refusal::NotPrimary { hint: Some("h:3".into()) });
         assert_eq!(script.last_dial(), endpoint(3));
         script.welcome();
         script.run(1_100);
@@ -80,7 +80,7 @@ fn a_refused_attach_leads_to_the_primary_and_an_unanswered_one_to_the_next_serve
 }
 
 #[test]
-fn a_client_follows_a_primary_that_stops_sending_notices_to_its_successor() {
+fn a_client_moves_to_the_successor_when_the_primary_stops_sending_notices() {
     script(|mut script| {
         script.event(ClerkEvent::Mail(Err(Refusal::NotPrimary { hint: Some("h:3".into()) })));
         assert_eq!(script.last_dial(), endpoint(3));
@@ -90,7 +90,7 @@ fn a_client_follows_a_primary_that_stops_sending_notices_to_its_successor() {
 #[test]
 fn l31_an_answer_renews_or_ends_only_the_session_that_it_names() {
     script(|mut script| {
-        let companions = script.companions(3);
+        let companions = script.open_extra_sessions(3);
         script.renew_all(granted_lease);
         script.run(2_100);
         let (named, others): (Vec<_>, Vec<_>) =
@@ -147,7 +147,7 @@ fn the_keep_alives_of_sessions_that_began_at_different_times_share_few_messages(
 #[test]
 fn sessions_take_turns_when_the_connection_has_no_room_for_their_requests() {
     script(|mut script| {
-        let companions = script.companions(100);
+        let companions = script.open_extra_sessions(100);
         let mut acquires: Vec<_> = companions.iter().map(|companion| companion.acquire(&name(), Shared)).collect();
         for acquire in &mut acquires {
             assert!(acquire.now_or_never().is_none());
@@ -176,8 +176,8 @@ fn sessions_take_turns_when_the_connection_has_no_room_for_their_requests() {
 #[test]
 fn a_release_gets_the_next_turn_while_other_sessions_wait_for_room_for_their_acquires() {
     script(|mut script| {
-        script.use_lock(5);
-        let companions = script.companions(100);
+        script.hold_lock(5);
+        let companions = script.open_extra_sessions(100);
         let mut acquires: Vec<_> = companions.iter().map(|companion| companion.acquire(&name(), Shared)).collect();
         for acquire in &mut acquires {
             assert!(acquire.now_or_never().is_none());
@@ -193,7 +193,7 @@ fn a_release_gets_the_next_turn_while_other_sessions_wait_for_room_for_their_acq
 }
 
 #[test]
-fn l32_a_client_that_loses_a_primary_with_many_clients_waits_before_it_dials_and_is_patient() {
+fn l32_a_client_that_loses_a_primary_with_many_clients_delays_its_first_dial_and_its_retries() {
     script(|mut script| {
         let stamp = script.stamps()[0];
         let answer = Ok(Renewed { stamp, notices: Vec::new(), more: false });
@@ -213,7 +213,7 @@ fn l32_a_client_that_loses_a_primary_with_many_clients_waits_before_it_dials_and
 }
 
 #[test]
-fn an_idle_client_dials_the_successor_when_the_tick_of_its_keep_alive_is_late() {
+fn an_idle_client_dials_the_successor_when_its_keep_alive_is_answered_late() {
     script(|mut script| {
         script.event(ClerkEvent::Members(Some(view(1, 1, [1, 2, 3]))));
         script.run(1_140);
@@ -243,7 +243,7 @@ fn a_server_that_is_too_busy_to_attach_a_session_is_asked_again() {
     script(|mut script| {
         script.disconnect();
         script.welcome();
-        script.refuse_attach(Refusal::Busy("full".into()));
+        script.reject_attach(Refusal::Busy("full".into()));
         assert!(!script.any_clerk(|effect| matches!(effect, ClerkEffect::AttachAt(..))) && script.dialled.len() == 1);
         script.run(25);
         assert_eq!(script.attach(), [SESSION]);

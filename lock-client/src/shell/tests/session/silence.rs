@@ -46,7 +46,7 @@ fn l32_answers_on_the_silent_connection_count_and_end_the_search() {
         script.fall_silent();
         script.welcome_at(1);
         script.recover();
-        assert!(script.has('a') && !script.has_left_server() && !script.is_served());
+        assert!(script.has_guard('a') && !script.has_left_server() && !script.is_served());
         assert_eq!((script.spares(), script.dialling()), (vec![], vec![endpoint(2), endpoint(3)]));
         assert_eq!(script.answer_attach(|_| Ok(vec![true])), (None, vec![SESSION]));
         assert!(script.is_served());
@@ -59,7 +59,7 @@ fn l32_a_slow_attach_after_a_silence_starts_no_further_search() {
         script.fall_silent();
         script.recover();
         script.welcome_at(2);
-        script.run_awake(1_000);
+        script.run_answering_status(1_000);
         assert!(!script.is_greeting());
     });
 }
@@ -77,15 +77,15 @@ fn a_silent_connection_that_recovers_without_sessions_serves_the_waiting_opens()
 }
 
 #[test]
-fn l32_a_slow_renewal_gives_more_time_to_those_that_are_already_sent() {
+fn l32_a_slow_renewal_extends_the_timeout_of_renewals_already_in_flight() {
     connected(|mut script| {
-        script.run_awake(4_500);
+        script.run_answering_status(4_500);
         let [first, _second] = script.stamps()[..] else { panic!("two renewals are unanswered") };
         script.renew(first, Vec::new());
         script.welcome_at(2);
-        script.run_awake(4_500);
+        script.run_answering_status(4_500);
         assert!(!script.is_greeting());
-        script.run_awake(500);
+        script.run_answering_status(500);
         assert!(script.is_greeting(), "the second has taken twice as long as the first");
     });
 }
@@ -117,7 +117,7 @@ fn l32_a_search_keeps_its_greetings_when_the_silent_connection_breaks() {
 }
 
 #[test]
-fn l32_the_answer_to_a_greeting_is_ignored_after_its_search() {
+fn l32_the_answer_to_a_greeting_is_ignored_after_its_search_has_ended() {
     connected(|mut script| {
         script.acquire(Exclusive, 'a');
         script.run(151);
@@ -136,7 +136,7 @@ fn l32_a_server_that_answers_only_status_calls_is_left_after_eight_keep_alives()
         let mut keep_alives = 0;
         while !script.has_left_server() {
             assert!(!script.is_disconnected() && keep_alives <= 8);
-            script.run_awake(100);
+            script.run_answering_status(100);
             keep_alives += script.stamps().len();
         }
         assert_eq!((keep_alives, script.spares()), (8, vec![]));
@@ -144,7 +144,7 @@ fn l32_a_server_that_answers_only_status_calls_is_left_after_eight_keep_alives()
 }
 
 #[test]
-fn l32_the_status_call_gets_its_time_after_a_pause_of_the_client() {
+fn l32_the_status_call_gets_its_full_timeout_after_a_client_pause() {
     connected(|mut script| {
         script.acquire(Exclusive, 'a');
         script.advance(5_000);
@@ -157,7 +157,7 @@ fn l32_the_status_call_gets_its_time_after_a_pause_of_the_client() {
 }
 
 #[test]
-fn l32_a_first_attach_without_an_answer_leads_to_a_search_beside_it() {
+fn l32_an_unanswered_first_attach_starts_a_parallel_search() {
     let run = || {
         let mut script = Script::unattached(LIMITS, true, 10_000);
         script.run(2_001);

@@ -27,7 +27,7 @@ impl Script {
 #[test]
 fn a_client_keeps_its_lock_and_its_server_when_each_answer_takes_a_third_of_the_lease() {
     script(|mut script| {
-        script.use_lock(5);
+        script.hold_lock(5);
         script.run_slow(30_000, 3_300, 3_300);
         assert!(script.is_valid('a') && !script.has_left_server());
     });
@@ -39,13 +39,13 @@ fn an_acquire_succeeds_when_each_commit_takes_longer_than_the_silence_timeout() 
         script.event(ClerkEvent::Members(Some(view(1, 1, [1, 2, 3]))));
         script.acquire(Exclusive, 'a');
         script.run_slow(30_000, 5_500, 100);
-        assert!(script.has('a') && script.is_valid('a'));
+        assert!(script.has_guard('a') && script.is_valid('a'));
         assert!(!script.has_left_server() && !script.dialled.contains(&endpoint(1)));
     });
 }
 
 #[test]
-fn after_a_slow_dial_the_next_one_has_twice_its_time() {
+fn after_a_slow_dial_the_next_one_is_allowed_twice_as_long() {
     script(|mut script| {
         script.event(ClerkEvent::Members(Some(view(1, 1, [1, 2, 3]))));
         script.disconnect();

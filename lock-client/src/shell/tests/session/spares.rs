@@ -7,7 +7,7 @@ const LOAD: Load = Load { spread_ms: 7_500, is_crowded: false };
 
 /// What a client has sent.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Work {
+struct SentTraffic {
     dials: u32,
     renewals: u32,
 }
@@ -36,8 +36,8 @@ impl Members {
     }
 
     /// Lets time pass while the primary answers each keep-alive after `delay_ms`.
-    fn serve(&mut self, script: &mut Script, ms: u64, delay_ms: u64) -> Work {
-        let mut work = Work::default();
+    fn serve(&mut self, script: &mut Script, ms: u64, delay_ms: u64) -> SentTraffic {
+        let mut work = SentTraffic::default();
         for _ in 0..ms / 100 {
             let now_ns = script.now.boot_ns;
             for effect in std::mem::take(&mut script.effects) {
@@ -80,7 +80,7 @@ fn holding(ports: &'static [u16], run: impl Fn(Script) + Send + Sync + 'static) 
     let run = move || {
         let mut script = Script::at(ports, LIMITS, true, 15_000);
         script.attach();
-        script.use_lock(5);
+        script.hold_lock(5);
         run(script);
     };
     shuttle::check_random(run, 1);
@@ -103,7 +103,7 @@ fn l32_a_slow_primary_gets_no_more_dials_and_renewals_than_a_fast_one() {
     for delay_ms in [0, 1_000, 2_000, 4_000, 5_500] {
         with_spares(move |mut script, mut members| {
             let work = members.serve(&mut script, 120_000, delay_ms);
-            assert_eq!(work, Work { dials: 0, renewals: 40 }, "the answers take {delay_ms} ms");
+            assert_eq!(work, SentTraffic { dials: 0, renewals: 40 }, "the answers take {delay_ms} ms");
             assert!(script.is_valid('a'));
         });
     }
@@ -134,7 +134,7 @@ fn l32_a_primary_that_steps_down_keeps_its_connection_and_can_get_the_sessions_b
 }
 
 #[test]
-fn l32_a_named_primary_gets_a_second_connection_only_at_the_backstop() {
+fn l32_a_reported_primary_gets_a_second_connection_only_at_the_backstop() {
     with_spares(|mut script, _| {
         script.disconnect();
         script.answer_greeting(2, Err(not_primary("h:3")));
@@ -192,7 +192,7 @@ fn l32_a_member_that_is_out_of_sync_gets_no_dials_and_a_removed_one_loses_its_co
 }
 
 #[test]
-fn l32_behind_one_address_the_client_asks_for_the_members_that_it_lacks_and_learns_the_primary_by_its_id() {
+fn l32_behind_one_address_the_client_asks_for_missing_members_and_identifies_the_primary_by_id() {
     holding(&[9], |mut script| {
         let mut members = Members::behind_one_address(|_, wanted| wanted.last().copied());
         assert_eq!((members.serve(&mut script, 60_000, 0).dials, script.spares()), (2, vec![2, 3]));
@@ -219,7 +219,7 @@ fn l32_a_client_that_reaches_the_members_only_through_aliases_keeps_spares_there
 }
 
 #[test]
-fn l32_an_address_that_never_leads_to_another_member_gets_ever_fewer_dials() {
+fn l32_an_address_that_never_leads_to_another_member_is_dialled_less_and_less() {
     holding(&[9], |mut script| {
         let mut members = Members::behind_one_address(|_, _| None);
         let dials = [30_000, 120_000, 480_000].map(|ms| members.serve(&mut script, ms, 0).dials);

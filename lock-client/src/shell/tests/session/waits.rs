@@ -18,16 +18,16 @@ impl Script {
         let answers = vec![(SESSION, Ok(Renewed { stamp, notices: Vec::new(), more: false }))];
         let renewed = RenewedSessions { answers, load: Load::default() };
         self.event(ClerkEvent::Renewed(Ok(RenewedWaits { renewed, versions: vec![Some(WaitsVersion(version))] })));
-        self.run_awake(2000);
+        self.run_answering_status(2000);
     }
 
     /// The number of list requests since the last call.
-    fn lists(&mut self) -> usize {
+    fn list_request_count(&mut self) -> usize {
         self.effects.extract_if(.., |effect| matches!(effect, ClientEffect::Clerk(ClerkEffect::ListWaits(_)))).count()
     }
 
-    fn list(&mut self, version: u64, waiting: &[u64]) {
-        assert_eq!(self.lists(), 1);
+    fn answer_list(&mut self, version: u64, waiting: &[u64]) {
+        assert_eq!(self.list_request_count(), 1);
         let waiting = waiting.iter().copied().map(RequestNumber).collect();
         let waits = SessionWaits { version: WaitsVersion(version), below: RequestNumber(9), waiting };
         self.event(ClerkEvent::Waits(SESSION, Ok(waits)));
@@ -41,40 +41,40 @@ impl Script {
 }
 
 #[test]
-fn l11_an_idle_waiter_causes_no_request_and_a_failover_causes_one_list() {
+fn l11_an_idle_waiter_causes_no_request_and_a_failover_causes_one_list_request() {
     script(|mut script| {
         script.renew_at(1);
-        assert_eq!(script.lists(), 0, "no user waits");
+        assert_eq!(script.list_request_count(), 0, "no user waits");
         script.queue();
         script.renew_at(2);
-        script.list(2, &[1]);
+        script.answer_list(2, &[1]);
         for _ in 0..10 {
             script.renew_at(2);
         }
-        assert_eq!(script.lists(), 0);
+        assert_eq!(script.list_request_count(), 0);
         script.disconnect();
         script.connect();
-        script.list(2, &[1]);
+        script.answer_list(2, &[1]);
         assert!(script.submitted().is_empty());
     });
 }
 
 #[test]
-fn l11_an_acquire_that_the_list_lacks_is_repeated_until_it_has_an_answer() {
+fn l11_an_acquire_missing_from_the_list_is_resent_until_it_is_answered() {
     script(|mut script| {
         script.queue();
         script.renew_at(1);
-        script.list(1, &[1]);
+        script.answer_list(1, &[1]);
         script.renew_at(2);
-        script.list(2, &[2]);
+        script.answer_list(2, &[2]);
         let batch = script.repeated();
         script.event(ClerkEvent::Submitted { session: SESSION, batch, answer: Err(Refusal::Busy(String::new())) });
         script.renew_at(2);
-        script.list(2, &[2]);
+        script.answer_list(2, &[2]);
         let batch = script.repeated();
         script.answer(batch, granted(5));
         script.renew_at(3);
-        assert!(script.has('a') && script.lists() == 0);
+        assert!(script.has_guard('a') && script.list_request_count() == 0);
     });
 }
 
@@ -84,19 +84,19 @@ fn l11_empty_notices_start_a_check_and_a_busy_server_is_asked_again_after_a_paus
         script.queue();
         script.notices(Vec::new());
         script.event(ClerkEvent::Waits(SESSION, Err(Refusal::Busy(String::new()))));
-        assert_eq!(script.lists(), 1);
+        assert_eq!(script.list_request_count(), 1);
         script.run(50);
-        assert_eq!(script.lists(), 1);
+        assert_eq!(script.list_request_count(), 1);
     });
 }
 
 #[test]
-fn a_refused_repetition_ends_the_wait_with_its_text_and_cancels_the_acquire() {
+fn a_rejected_resend_fails_the_wait_with_its_message_and_cancels_the_acquire() {
     for outcome in [Outcome::Denied { reason: "the text".into() }, Outcome::LimitReached { limit: "the text".into() }] {
         script(move |mut script| {
             script.queue();
             script.renew_at(1);
-            script.list(1, &[]);
+            script.answer_list(1, &[]);
             let batch = script.repeated();
             script.answer(batch, outcome.clone());
             assert!(script.errors[&'a'].to_string().contains("the text"));

@@ -70,7 +70,7 @@ impl Blockers {
     }
 
     /// The sessions whose past or `current` holds overlap most with a wait from `start` until `now`.
-    pub(super) fn of(
+    pub(super) fn main_blockers(
         &self,
         sessions: &Sessions,
         resource: &Resource,

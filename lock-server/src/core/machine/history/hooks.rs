@@ -53,7 +53,7 @@ impl Recorder {
         // permit's state and passes `Ended::Forced`.
         let forced_release = self.forced.remove(&(hold.token, hold.session, resource.clone()));
         let is_forced = forced_release.is_some() || usual == Ended::Forced;
-        let fault = if is_forced { Some(Ended::Forced) } else { sessions.death(hold.session) };
+        let fault = if is_forced { Some(Ended::Forced) } else { sessions.abnormal_end(hold.session) };
         if fault.is_none() && !self.is_long(hold.start.op) {
             return None;
         }
@@ -79,7 +79,7 @@ impl Recorder {
     }
 
     fn end_wait(&mut self, sessions: &Sessions, mut wait: Use, usual: Ended) {
-        wait.record.outcome = sessions.death(wait.record.session).unwrap_or(usual);
+        wait.record.outcome = sessions.abnormal_end(wait.record.session).unwrap_or(usual);
         self.uses.push(wait);
     }
 
@@ -94,7 +94,8 @@ impl Recorder {
     ) -> Use {
         let resource = Resource::Lock(name.clone());
         let start = Moment { op: place, service_us: waiter.since_us };
-        let blockers = self.blockers.of(sessions, &resource, lock.holders.values().map(Hold::from), start, now);
+        let blockers =
+            self.blockers.main_blockers(sessions, &resource, lock.holders.values().map(Hold::from), start, now);
         let record = sessions.ongoing_record(resource, Kind::Wait, waiter.session, place);
         sessions.new_use(Record { mode: Some(waiter.mode), blockers, ..record }, start)
     }
@@ -207,7 +208,7 @@ impl Machine {
         let start = Moment { op: token.0, service_us: permit.since_us };
         let holders = self.semaphores.by_name.get(&permit.name).into_iter().flat_map(|semaphore| &semaphore.holders);
         let holds = holders.filter_map(|token| Some(self.permit_hold(*token, self.semaphores.permits.get(token)?)));
-        let blockers = self.effects.history.blockers.of(&self.sessions, &resource, holds, start, now);
+        let blockers = self.effects.history.blockers.main_blockers(&self.sessions, &resource, holds, start, now);
         let record = self.sessions.ongoing_record(resource, Kind::Wait, permit.session, token.0);
         self.sessions.new_use(Record { blockers, ..record }, start)
     }

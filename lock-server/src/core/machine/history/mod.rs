@@ -160,7 +160,7 @@ impl Sessions {
     }
 
     /// How a session's uses end, if it died without closing or an operator ended it.
-    fn death(&self, session: SessionId) -> Option<Ended> {
+    fn abnormal_end(&self, session: SessionId) -> Option<Ended> {
         let entry = self.get(session)?;
         if entry.is_evicted {
             return Some(Ended::Forced);

@@ -69,7 +69,8 @@ impl Sessions {
             return None;
         }
 
-        let borrowers = self.agents_of(reservation).filter(|(id, agent)| agent.is_borrower() && self.is_eligible(*id));
+        let borrowers =
+            self.borrowers_and_takers(reservation).filter(|(id, agent)| agent.is_borrower() && self.is_eligible(*id));
         let places = borrowers.filter_map(|(_, borrower)| borrower.waiting.get(name).copied());
         let waiters = places.filter_map(|place| Some((place, *lock.queue.at(place)?)));
         let candidates = waiters.filter(|(_, waiter)| waiter.mode == Mode::Exclusive && !waiter.is_set);

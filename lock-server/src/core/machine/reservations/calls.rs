@@ -14,7 +14,7 @@ use lock_protocol::reservation::{
 };
 use lock_protocol::{ClientIdentity, FencingToken, LockName, Mode, Open, PermitSize, Refusal, Resource, SessionId};
 
-use super::{NO_REQUEST, Part, Role, Stored};
+use super::{NO_REQUEST, Participation, Role, StoredReservation};
 use crate::core::machine::limits::{PARKING_ENTRIES, PERMIT_ENTRIES};
 use crate::core::machine::op::Reply;
 use crate::core::machine::owners::quota_reached;
@@ -57,12 +57,12 @@ impl Machine {
             ReservationCall::Extend { id, term } => self.on_extend(id, term, owner),
             ReservationCall::Free { id } => self.on_free(id, owner),
             ReservationCall::Find { name, holder } => {
-                let of_lock = self.reservation_by(&Resource::Lock(name.clone()), owner, &holder);
-                let of_semaphore = self.reservation_by(&Resource::Semaphore(name), owner, &holder);
+                let of_lock = self.find_reservation(&Resource::Lock(name.clone()), owner, &holder);
+                let of_semaphore = self.find_reservation(&Resource::Semaphore(name), owner, &holder);
                 Ok(ReservationAnswer::Found(of_lock.into_iter().chain(of_semaphore).collect()))
             }
             ReservationCall::Borrow { session, holder } => {
-                self.give_part(session, Part { holder, role: Role::Borrower })?;
+                self.assign_role(session, Participation { holder, role: Role::Borrower })?;
                 Ok(ReservationAnswer::Recorded)
             }
         }
@@ -72,7 +72,7 @@ impl Machine {
     fn on_take(&mut self, take: &Take, owner: &str, quota: Option<u64>) -> Answer {
         if let Some(session) = take.session {
             // The session becomes a taker on its first take. Later takes get its current role, which may have changed.
-            let role = self.give_part(session, Part { holder: take.holder.clone(), role: Role::Taker })?;
+            let role = self.assign_role(session, Participation { holder: take.holder.clone(), role: Role::Taker })?;
             // A taker is obsolete if its holder got the reservation and freed it while the taker waited. This take must
             // not create the reservation again (L41).
             if role == Role::ObsoleteTaker {
@@ -93,7 +93,7 @@ impl Machine {
         let Some((name, source)) = self.first_available(take) else {
             return Ok(self.make_caller_wait(take));
         };
-        if let Some(limit) = self.limit_for(source, owner, quota) {
+        if let Some(limit) = self.exceeded_reservation_limit(source, owner, quota) {
             return Ok(ReservationAnswer::LimitReached(limit));
         }
 
@@ -112,7 +112,7 @@ impl Machine {
     fn existing_reservation(&self, take: &Take, owner: &str) -> Option<Reservation> {
         take.names
             .iter()
-            .filter_map(|name| self.reservation_by(&take.resource(name), owner, &take.holder))
+            .filter_map(|name| self.find_reservation(&take.resource(name), owner, &take.holder))
             .find(|reservation| !reservation.is_forced)
     }
 
@@ -153,7 +153,7 @@ impl Machine {
                 }
             }
         }
-        let is_free = self.semaphores.slot_at_once(name, size).is_some();
+        let is_free = self.semaphores.immediate_slot(name, size).is_some();
         if is_free { Some(Source::FreePermit(size)) } else { None }
     }
 
@@ -221,7 +221,7 @@ impl Machine {
     }
 
     /// The message for the quota (L37) or cluster limit that prevents one more reservation. `None` if there is room.
-    fn limit_for(&self, source: Source, owner: &str, quota: Option<u64>) -> Option<String> {
+    fn exceeded_reservation_limit(&self, source: Source, owner: &str, quota: Option<u64>) -> Option<String> {
         // A take-over within one identity frees as many lock entries as it takes.
         if let Source::Reservation(id) = source
             && let Some(old) = self.sessions.live(id)
@@ -291,7 +291,7 @@ impl Machine {
     /// Opens a reservation's session and adds it to the indexes. Returns its id.
     fn open_reservation(&mut self, take: &Take, name: &LockName, owner: &str) -> SessionId {
         debug_assert!(
-            self.reservation_by(&take.resource(name), owner, &take.holder).is_none_or(|earlier| earlier.is_forced),
+            self.find_reservation(&take.resource(name), owner, &take.holder).is_none_or(|earlier| earlier.is_forced),
             "L41: a repeated take of '{name}' gets another id"
         );
         debug_assert!(
@@ -304,7 +304,7 @@ impl Machine {
         let Take { holder, note, host, pid, .. } = take.clone();
         let client = format!("{RESERVED_BY}{holder}{}{note}", if note.is_empty() { "" } else { ": " });
         let open = Open { nonce: 0, lease_ms: 0, identity: ClientIdentity { client, host, pid } };
-        let stored = Stored {
+        let stored = StoredReservation {
             resource: take.resource(name),
             note,
             since_us: self.time.0,
@@ -313,10 +313,10 @@ impl Machine {
             longest_guarantee_us: 0,
             rival: None,
         };
-        let part = Some(Box::new(Part { holder, role: Role::Reservation(stored) }));
+        let part = Some(Box::new(Participation { holder, role: Role::Reservation(stored) }));
         let session = Session::new(op, self.time, open, self.sessions.owners.shared(owner));
         self.sessions.insert(id, Session { is_parking: true, part, ..session });
-        self.sessions.add_part(id);
+        self.sessions.index_participant(id);
         id
     }
 
@@ -371,7 +371,7 @@ impl Machine {
     /// Marks as obsolete the holder's takers that are still asking for a reservation that is being freed. Their takes
     /// are retries that have not noticed the reservation, and must not recreate it (L41).
     fn make_takers_obsolete(&mut self, freed: &Reservation) {
-        let agents = self.sessions.agents_of(freed.id);
+        let agents = self.sessions.borrowers_and_takers(freed.id);
         let takers = agents.filter(|(id, session)| self.is_taker_of(freed, *id, session));
         let takers: Vec<SessionId> = takers.map(|(id, _)| id).collect();
 
@@ -400,14 +400,14 @@ impl Machine {
     }
 
     /// Makes a client session a taker or borrower, unless it already has a role. Returns its resulting role.
-    fn give_part(&mut self, id: SessionId, part: Part) -> Result<Role, Refusal> {
+    fn assign_role(&mut self, id: SessionId, part: Participation) -> Result<Role, Refusal> {
         if !self.is_served(id) {
             return Err(Refusal::SessionGone);
         }
         let session = self.sessions.get_mut(id).ok_or(Refusal::SessionGone)?;
         session.changed = self.applied;
         let role = session.part.get_or_insert_with(|| Box::new(part)).role.clone();
-        self.sessions.add_part(id);
+        self.sessions.index_participant(id);
         Ok(role)
     }
 
@@ -422,7 +422,7 @@ impl Machine {
     }
 
     /// The holder's newest live reservation of the resource.
-    fn reservation_by(&self, resource: &Resource, owner: &str, holder: &str) -> Option<Reservation> {
+    fn find_reservation(&self, resource: &Resource, owner: &str, holder: &str) -> Option<Reservation> {
         let key = |id| (resource.clone(), self.sessions.owners.shared(owner), holder.to_owned(), SessionId(id));
         let (.., newest) = self.sessions.reservations.by_holder.range(key(0)..=key(u64::MAX)).next_back()?;
         self.reservation(*newest)

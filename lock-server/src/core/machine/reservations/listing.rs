@@ -106,7 +106,7 @@ impl Machine {
         let starts_us = holders.flat_map(|(_, names)| names).filter_map(|name| {
             let reservation = self.sessions.reservations.of_lock(name)?;
             let (_, waiter) = self.table.get(name)?.queue()?.head()?;
-            self.blocks_since_us(reservation, waiter.since_us)
+            self.blocking_since_us(reservation, waiter.since_us)
         });
         starts_us.min()
     }
@@ -124,13 +124,13 @@ impl Machine {
             let with_name = (waiter.name.clone(), SessionId(0))..=(waiter.name.clone(), SessionId(u64::MAX));
             // The oldest reservation has the lowest id. A reservation of a lock with the same name does not count.
             let (_, oldest) = index.by_name.range(with_name).find(|(name, id)| index.of_lock(name) != Some(*id))?;
-            self.blocks_since_us(*oldest, waiter.since_us)
+            self.blocking_since_us(*oldest, waiter.since_us)
         });
         starts_us.min()
     }
 
     /// Service time since which both a reservation and a wait have existed.
-    fn blocks_since_us(&self, reservation: SessionId, waits_since_us: u64) -> Option<u64> {
+    fn blocking_since_us(&self, reservation: SessionId, waits_since_us: u64) -> Option<u64> {
         let stored = self.sessions.live(reservation)?.reservation()?;
         Some(stored.since_us.max(waits_since_us))
     }

@@ -42,7 +42,7 @@ const DRIFT_DIVISOR: u32 = 5000;
 
 /// The part that a session plays for a holder. Its encoding is part of the snapshot format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Part {
+pub(super) struct Participation {
     holder: String,
     role: Role,
 }
@@ -51,7 +51,7 @@ pub(super) struct Part {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Role {
     /// The session is the reservation itself.
-    Reservation(Stored),
+    Reservation(StoredReservation),
     /// Its exclusive acquires borrow the holder's reserved locks.
     Borrower,
     /// It is waiting for a grant that will become a reservation.
@@ -64,7 +64,7 @@ enum Role {
 
 /// The state that a reservation needs in addition to its session. Times are service time in µs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Stored {
+pub(super) struct StoredReservation {
     resource: Resource,
     note: String,
     /// Time of the first take.
@@ -80,7 +80,7 @@ pub(super) struct Stored {
     rival: Option<SessionId>,
 }
 
-/// Indexes of the live sessions that have a [`Part`]. They are not part of snapshots.
+/// Indexes of the live sessions that have a [`Participation`]. They are not part of snapshots.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Reservations {
     by_name: BTreeSet<(LockName, SessionId)>,
@@ -102,11 +102,11 @@ impl Reservations {
 }
 
 impl Session {
-    pub(super) fn reservation(&self) -> Option<&Stored> {
+    pub(super) fn reservation(&self) -> Option<&StoredReservation> {
         if let Role::Reservation(stored) = &self.part.as_ref()?.role { Some(stored) } else { None }
     }
 
-    fn reservation_mut(&mut self) -> Option<&mut Stored> {
+    fn reservation_mut(&mut self) -> Option<&mut StoredReservation> {
         if let Role::Reservation(stored) = &mut self.part.as_mut()?.role { Some(stored) } else { None }
     }
 
@@ -139,7 +139,7 @@ impl Session {
 
 impl Sessions {
     /// Adds a live session to the indexes, and counts a reservation's entries.
-    pub(super) fn add_part(&mut self, id: SessionId) {
+    pub(super) fn index_participant(&mut self, id: SessionId) {
         let Some((resource, owner, holder)) = self.key_of(id) else { return };
         let index = &mut self.reservations;
         let Some(resource) = resource else {
@@ -154,8 +154,8 @@ impl Sessions {
         self.charge(id, PARKING_ENTRIES);
     }
 
-    /// Undoes [`Sessions::add_part`].
-    pub(super) fn remove_part(&mut self, id: SessionId) {
+    /// Undoes [`Sessions::index_participant`].
+    pub(super) fn unindex_participant(&mut self, id: SessionId) {
         let Some((resource, owner, holder)) = self.key_of(id) else { return };
         let index = &mut self.reservations;
         let Some(resource) = resource else {
@@ -171,7 +171,7 @@ impl Sessions {
     }
 
     /// Whether a state from a snapshot satisfies the first invariant at the top of this file.
-    pub(super) fn are_reservations_sound(&self, table: &Table, semaphores: &Semaphores) -> bool {
+    pub(super) fn are_reservations_consistent(&self, table: &Table, semaphores: &Semaphores) -> bool {
         let mut reserved_locks = BTreeSet::new();
         for (id, session) in self.iter().filter(|(_, session)| !session.dead) {
             let Some(stored) = session.reservation() else { continue };
@@ -212,7 +212,7 @@ impl Sessions {
     }
 
     /// The borrowers and takers with the same identity and holder as a reservation.
-    fn agents_of(&self, reservation: SessionId) -> impl Iterator<Item = (SessionId, &Session)> {
+    fn borrowers_and_takers(&self, reservation: SessionId) -> impl Iterator<Item = (SessionId, &Session)> {
         let range = self.key_of(reservation).map(|(_, owner, holder)| {
             (owner.clone(), holder.clone(), SessionId(0))..=(owner, holder, SessionId(u64::MAX))
         });
@@ -230,7 +230,7 @@ impl Sessions {
         // before this op that the next tick adds.
         let lease = session.lease.max(term.min(LEASE_MAX));
         let margin_us = micros(term / DRIFT_DIVISOR).saturating_add(tick_cap_us(lease));
-        let deadline_us = now.renewed_until(term).saturating_add(margin_us);
+        let deadline_us = now.expiry_after_renewal(term).saturating_add(margin_us);
         if deadline_us <= session.deadline_us {
             return;
         }
@@ -248,7 +248,7 @@ impl Sessions {
         let session = self.get_mut(id)?;
         let guarantee = term.duration().min(PROMISE_MAX);
         // Like the duration, a guarantee gets a margin for a fast clock and for the next tick.
-        let until_us = now.delayed_until(guarantee + guarantee / DRIFT_DIVISOR, session.lease);
+        let until_us = now.delay_end(guarantee + guarantee / DRIFT_DIVISOR, session.lease);
         debug_assert!(until_us <= session.deadline_us, "L42: a promise outlasts the term of {id}");
 
         session.changed = op;

@@ -24,7 +24,7 @@ impl Machine {
                 ..Session::new(self.applied, self.time, open, session.owner.clone())
             };
             self.sessions.insert(id, copy);
-            self.sessions.add_part(id);
+            self.sessions.index_participant(id);
             if let Resource::Lock(name) = &stored.resource {
                 self.grant_free_lock(id, name);
             }

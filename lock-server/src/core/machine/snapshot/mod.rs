@@ -44,7 +44,7 @@ use super::Machine;
 use super::apply::OP_END;
 use super::effects::Effects;
 use super::limits::Limits;
-use super::restored::{may_wait, take_wait};
+use super::restored::{is_valid_waiting_period, split_waiting_period};
 use super::sessions::{Session, Sessions};
 use super::statistics::Statistics;
 use super::table::Table;
@@ -122,7 +122,7 @@ struct HeaderRecord {
 
 /// What a snapshot in parts writes next.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Walk {
+pub(super) enum SnapshotCursor {
     Sessions,
     Locks,
     Permits,
@@ -186,7 +186,7 @@ impl Machine {
             sessions: self.sessions.len() as u64,
             locks: self.table.len() as u64,
         };
-        let mut bytes = self.write_wait();
+        let mut bytes = self.encode_waiting_period();
         bytes.extend(format.magic());
         put(&mut bytes, &header);
         if format >= Format::V8 {
@@ -209,27 +209,27 @@ impl Machine {
             self.semaphores.permits.freeze(self.applied, format);
             self.marks.by_name.freeze(self.applied, format);
         }
-        self.walk = Some(Walk::Sessions);
-        self.walk_on(header, budget_bytes)
+        self.walk = Some(SnapshotCursor::Sessions);
+        self.continue_walk(header, budget_bytes)
     }
 
     /// Appends the next records to a part.
-    pub(super) fn walk_on(&mut self, mut bytes: Vec<u8>, budget_bytes: usize) -> SnapshotPart {
+    pub(super) fn continue_walk(&mut self, mut bytes: Vec<u8>, budget_bytes: usize) -> SnapshotPart {
         while let Some(walk) = self.walk {
             let is_done = match walk {
-                Walk::Sessions => self.sessions.versioned().write_some(budget_bytes, &mut bytes),
-                Walk::Locks => self.table.locks.write_some(budget_bytes, &mut bytes),
-                Walk::Permits => self.semaphores.permits.write_some(budget_bytes, &mut bytes),
-                Walk::Marks => self.marks.by_name.write_some(budget_bytes, &mut bytes),
+                SnapshotCursor::Sessions => self.sessions.versioned().write_some(budget_bytes, &mut bytes),
+                SnapshotCursor::Locks => self.table.locks.write_some(budget_bytes, &mut bytes),
+                SnapshotCursor::Permits => self.semaphores.permits.write_some(budget_bytes, &mut bytes),
+                SnapshotCursor::Marks => self.marks.by_name.write_some(budget_bytes, &mut bytes),
             };
             if !is_done {
                 return SnapshotPart { bytes, is_last: false };
             }
             self.walk = match walk {
-                Walk::Sessions => Some(Walk::Locks),
-                Walk::Locks => Some(Walk::Permits),
-                Walk::Permits => Some(Walk::Marks),
-                Walk::Marks => None,
+                SnapshotCursor::Sessions => Some(SnapshotCursor::Locks),
+                SnapshotCursor::Locks => Some(SnapshotCursor::Permits),
+                SnapshotCursor::Permits => Some(SnapshotCursor::Marks),
+                SnapshotCursor::Marks => None,
             };
         }
         SnapshotPart { bytes, is_last: true }
@@ -245,7 +245,7 @@ impl Machine {
 
     /// Replaces the state, and leaves the machine not serving. On error, the state is unchanged.
     pub(super) fn restore_snapshot(&mut self, snapshot: &[u8]) -> Result<(), SnapshotError> {
-        let (opens_from_us, snapshot) = take_wait(snapshot);
+        let (opens_from_us, snapshot) = split_waiting_period(snapshot);
         let (magic, mut rest) = snapshot.split_first_chunk::<8>().ok_or(SnapshotError::Magic)?;
         let format = Format::of(*magic)?;
         let header: HeaderRecord = take(&mut rest)?;
@@ -256,7 +256,7 @@ impl Machine {
         let time = ServiceTime(header.time_us);
 
         let (mut sessions, forced) = take_sessions(&mut rest, &header, format)?;
-        check(may_wait(opens_from_us, time, &sessions), "it waits after a restore, and has sessions")?;
+        check(is_valid_waiting_period(opens_from_us, time, &sessions), "it waits after a restore, and has sessions")?;
         check_recoveries(&header, &sessions)?;
         // Inserting the sessions queued their recoveries for assignment, but the snapshot already contains all
         // assignments.
@@ -269,10 +269,10 @@ impl Machine {
 
         // A snapshot stores no indexes. Deriving them also checks that its records agree with each other.
         let mut table = Table::restored(locks);
-        enter_held(held, &mut sessions)?;
-        check(sessions.are_reservations_sound(&table, &semaphores), "a reservation lacks its lock or permit")?;
+        index_held_locks(held, &mut sessions)?;
+        check(sessions.are_reservations_consistent(&table, &semaphores), "a reservation lacks its lock or permit")?;
         table.derive_sets().map_err(SnapshotError::Contradiction)?;
-        enter_forced(forced, &header, &mut sessions, &table)?;
+        attach_forced_grants(forced, &header, &mut sessions, &table)?;
         let waiters = sessions.iter().map(|(_, session)| session.waiting.len() as u64).sum();
         let mut effects = Effects::default();
         table.derive_revokes(&mut effects);
@@ -299,7 +299,7 @@ impl Machine {
             walk: None,
             statistics: Statistics { waiters, ..std::mem::take(&mut self.statistics) },
         };
-        self.count_use();
+        self.recount_usage();
         Ok(())
     }
 }
@@ -345,7 +345,7 @@ fn take_sessions(
 }
 
 /// Gives each session the index of the locks that it holds.
-fn enter_held(held: Held, sessions: &mut Sessions) -> Result<(), SnapshotError> {
+fn index_held_locks(held: Held, sessions: &mut Sessions) -> Result<(), SnapshotError> {
     for (session, (names, exclusive)) in held {
         let holder = sessions.get_mut(session).ok_or(SnapshotError::Contradiction("a holder has no session"))?;
         check(!holder.is_parking || (names.len(), exclusive) == (1, 1), "a parking session has other locks")?;
@@ -356,7 +356,7 @@ fn enter_held(held: Held, sessions: &mut Sessions) -> Result<(), SnapshotError> 
 }
 
 /// Checks the forced grants against the locks, and adds them to their sessions.
-fn enter_forced(
+fn attach_forced_grants(
     forced: Vec<(SessionId, ForcedRecord)>,
     header: &HeaderRecord,
     sessions: &mut Sessions,
@@ -367,7 +367,7 @@ fn enter_forced(
         let place = (session, record.name.clone());
         check(last.as_ref() < Some(&place), "what was forced is out of order")?;
         last = Some(place);
-        record.enter(session, header, sessions, table)?;
+        record.attach_to_session(session, header, sessions, table)?;
     }
     Ok(())
 }

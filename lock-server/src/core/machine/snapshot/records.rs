@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::{HeaderRecord, SnapshotError, check};
 use crate::core::machine::force::{FORCED_MAX, Forced};
 use crate::core::machine::owners::Owner;
-use crate::core::machine::recovery::Turn;
+use crate::core::machine::recovery::Assignee;
 use crate::core::machine::retained::Retention;
 use crate::core::machine::sessions::{Session, Sessions};
 use crate::core::machine::table::Table;
@@ -140,12 +140,12 @@ impl SessionRecordV6 {
 /// Checks that each recovery is assigned to a live session in its group, or has a reason to wait: either there is no
 /// live session, or all of them have declined.
 pub(super) fn check_recoveries(header: &HeaderRecord, sessions: &Sessions) -> Result<(), SnapshotError> {
-    for (_, session, retention) in sessions.retaining_after(None) {
+    for (_, session, retention) in sessions.retaining_sessions_after(None) {
         let Some((group, recovery)) = session.recovery() else {
             check(retention.recovery.is_none(), "a session without a group has a recovery")?;
             continue;
         };
-        if let Turn::Assigned { to, token, .. } = recovery.turn {
+        if let Assignee::Assigned { to, token, .. } = recovery.turn {
             check(
                 sessions.recoveries.is_live(group, to),
                 "a recovery is assigned to a session that is not a live one of its group",
@@ -153,7 +153,7 @@ pub(super) fn check_recoveries(header: &HeaderRecord, sessions: &Sessions) -> Re
             check((1..=header.applied).contains(&token.0), "a recovery was assigned by a later op")?;
         }
         check(
-            !sessions.recoveries.is_overlooked(group, recovery),
+            !sessions.recoveries.is_needlessly_unassigned(group, recovery),
             "a recovery waits although its group has a live session",
         )?;
     }
@@ -167,7 +167,7 @@ impl ForcedRecord {
     }
 
     /// Adds the forced grant to its session. The session must hold the lock if and only if the lock is still blocked.
-    pub(super) fn enter(
+    pub(super) fn attach_to_session(
         self,
         session: SessionId,
         header: &HeaderRecord,

@@ -26,6 +26,6 @@ pub(super) fn is_allowed_for_all(action: Action) -> bool {
 }
 
 /// The hint that ends every denial message.
-pub(super) fn remedy() -> String {
+pub(super) fn denial_hint() -> String {
     format!("use the credentials of the client '{OPERATOR}', or allow it in an access-rules file")
 }

@@ -75,12 +75,12 @@ struct Inner {
     /// Hash of the rules.
     generation: AtomicU64,
     /// State of the file at the last attempt to read it, successful or not.
-    last_read: Mutex<Stamp>,
+    last_read: Mutex<FileStamp>,
     is_rejected: AtomicBool,
 }
 
 /// A file's last content or permission change (s, ns), inode and size. `None` if it cannot be examined.
-type Stamp = Option<(i64, i64, u64, u64)>;
+type FileStamp = Option<(i64, i64, u64, u64)>;
 
 /// A client, identified by the names in its certificate.
 #[derive(Clone, Debug)]
@@ -103,7 +103,7 @@ impl Access {
         let last_read = Mutex::new(stamp(path));
         let rules = Rules::read(path)?;
         let generation = hash(&rules).into();
-        let is_rejected = rules.allow_nothing().into();
+        let is_rejected = rules.allows_nothing().into();
         Ok(Access(Arc::new(Inner {
             path: path.to_owned(),
             rules: RwLock::new(rules),
@@ -165,17 +165,17 @@ impl Access {
     pub(crate) fn refresh(&self) {
         let changed = *self.0.last_read.lock() != stamp(&self.0.path);
         if changed {
-            self.read_again();
+            self.force_reload();
         }
     }
 
     /// Reloads the file, even if it has not changed.
-    pub(crate) fn read_again(&self) {
+    pub(crate) fn force_reload(&self) {
         let Inner { path, rules, generation, last_read, is_rejected } = &*self.0;
         // Take the stamp before reading the file, so that a change during the read triggers another reload.
         *last_read.lock() = stamp(path);
         let read = Rules::read(path).and_then(|read| {
-            if read.allow_nothing() {
+            if read.allows_nothing() {
                 Err(format!(
                     "{}: the file grants no permissions, so all clients would be refused; add at least one rule",
                     path.display()
@@ -206,7 +206,7 @@ fn hash(rules: &Rules) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(rules)
 }
 
-fn stamp(path: &Path) -> Stamp {
+fn stamp(path: &Path) -> FileStamp {
     let found = std::fs::metadata(path).ok()?;
     Some((found.ctime(), found.ctime_nsec(), found.ino(), found.size()))
 }
@@ -220,17 +220,17 @@ impl Caller {
 
     /// Whether the client may take over its own identity's reservations, but no others. That gives it no new power,
     /// because it could also release them. A rules file has no such permission.
-    pub(crate) fn takes_over_only_its_own(&self) -> bool {
+    pub(crate) fn may_take_over_only_own(&self) -> bool {
         self.is_unprivileged
     }
 
-    /// The denial of a take-over for a client that [takes over only its own](Caller::takes_over_only_its_own).
-    pub(crate) fn foreign_take_over(&self, reservation: &Reservation) -> Refusal {
+    /// The denial of a take-over for a client that [takes over only its own](Caller::may_take_over_only_own).
+    pub(crate) fn deny_foreign_take_over(&self, reservation: &Reservation) -> Refusal {
         let name = &reservation.name;
         let identity = quoted(&reservation.identity);
         Refusal::Denied(format!(
             "{NO_RULE} {self:#} to take over '{name}', whose reservation belongs to the identity {identity}; {}",
-            built_in::remedy()
+            built_in::denial_hint()
         ))
     }
 
@@ -274,8 +274,8 @@ impl Caller {
     }
 
     /// Rejects a client that no rule allows to do anything. `action` describes its request.
-    pub(crate) fn may_anything(&self, action: &str) -> Result<(), Refusal> {
-        if self.access.as_ref().is_none_or(|access| access.0.rules.read().allow_anything(self.names())) {
+    pub(crate) fn check_any_permission(&self, action: &str) -> Result<(), Refusal> {
+        if self.access.as_ref().is_none_or(|access| access.0.rules.read().allows_anything(self.names())) {
             Ok(())
         } else {
             Err(Refusal::Denied(format!("{NO_RULE} {self:#} to {action}")))
@@ -287,7 +287,7 @@ impl Caller {
         self.access.as_ref().map_or(vec![String::new()], |access| access.0.rules.read().listable(self.names()))
     }
 
-    pub(crate) fn may_ask(&self, query: &Query) -> Result<(), Refusal> {
+    pub(crate) fn may_query(&self, query: &Query) -> Result<(), Refusal> {
         let target = match query {
             Query::Locks { prefix, .. } => prefix.as_str(),
             Query::Inspect { name } | Query::Forced { name } => name.as_str(),
@@ -296,7 +296,7 @@ impl Caller {
         self.may(Action::List, target)
     }
 
-    pub(crate) fn may_change(&self, change: &MemberChange) -> Result<(), Refusal> {
+    pub(crate) fn may_change_members(&self, change: &MemberChange) -> Result<(), Refusal> {
         match change {
             MemberChange::Promote { .. } => self.may(Action::Promote, ""),
             MemberChange::Add { .. } | MemberChange::Remove { .. } | MemberChange::Replace { .. } => {
@@ -312,9 +312,9 @@ impl Caller {
     }
 
     fn check(&self, action: Action, target: &str) -> Result<(), String> {
-        let denial = || format!("{NO_RULE} {self:#} to {}", action.on(target));
+        let denial = || format!("{NO_RULE} {self:#} to {}", action.describe_on(target));
         if self.is_unprivileged && !built_in::is_allowed_for_all(action) {
-            return Err(format!("{}; {}", denial(), built_in::remedy()));
+            return Err(format!("{}; {}", denial(), built_in::denial_hint()));
         }
         if let Some(access) = &self.access
             && !access.0.rules.read().allow(self.names(), action, target)
@@ -347,7 +347,7 @@ impl fmt::Display for Caller {
 
 impl Action {
     /// Describes the action on a target.
-    fn on(self, target: &str) -> String {
+    fn describe_on(self, target: &str) -> String {
         match self {
             Action::Acquire => format!("acquire '{target}'"),
             Action::List if target.is_empty() => "list all locks; specify a prefix that you have access to".into(),

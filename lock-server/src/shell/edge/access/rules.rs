@@ -70,12 +70,12 @@ impl Rules {
     pub(super) fn warnings(&self) -> Vec<String> {
         let lines = (1..).zip(&self.rule).map(|(number, rule)| Some(format!("rule {number}: {}", rule.warning()?)));
         let empty = self
-            .allow_nothing()
+            .allows_nothing()
             .then(|| "rules grant no permissions, so all clients are refused; add at least one rule".into());
         lines.flatten().chain(empty).collect()
     }
 
-    pub(super) fn allow_nothing(&self) -> bool {
+    pub(super) fn allows_nothing(&self) -> bool {
         self.rule.iter().all(|rule| rule.may.is_empty())
     }
 
@@ -92,7 +92,7 @@ impl Rules {
 
     /// See [`lock_protocol::Level::listable_prefixes`].
     pub(super) fn listable(&self, names: &[String]) -> Vec<String> {
-        let rules = self.rule.iter().filter(|rule| rule.may.contains(&Action::List) && rule.is_for(names));
+        let rules = self.rule.iter().filter(|rule| rule.may.contains(&Action::List) && rule.applies_to(names));
         let mut prefixes = Vec::from_iter(rules.map(|rule| rule.prefix.clone()).collect::<BTreeSet<_>>());
         prefixes.dedup_by(|longer, kept| longer.starts_with(kept.as_str()));
         prefixes
@@ -103,11 +103,11 @@ impl Rules {
     pub(super) fn allow(&self, names: &[String], action: Action, target: &str) -> bool {
         self.rule
             .iter()
-            .any(|rule| rule.may.contains(&action) && target.starts_with(&rule.prefix) && rule.is_for(names))
+            .any(|rule| rule.may.contains(&action) && target.starts_with(&rule.prefix) && rule.applies_to(names))
     }
 
-    pub(super) fn allow_anything(&self, names: &[String]) -> bool {
-        self.rule.iter().any(|rule| !rule.may.is_empty() && rule.is_for(names))
+    pub(super) fn allows_anything(&self, names: &[String]) -> bool {
+        self.rule.iter().any(|rule| !rule.may.is_empty() && rule.applies_to(names))
     }
 
     /// The identity of a certificate with these sorted names; see the parent module.
@@ -115,7 +115,7 @@ impl Rules {
         let mut by_priority = self.rule.iter().filter(|rule| rule.quota.is_some()).chain(&self.rule);
         let name = match names {
             [only] => Some(only),
-            _ => by_priority.find_map(|rule| rule.name_in(names)),
+            _ => by_priority.find_map(|rule| rule.matching_name(names)),
         };
         let name = name.or_else(|| names.iter().find(|name| is_uri(name))).or(names.first());
         shortened(name.map_or(NO_NAME, String::as_str))
@@ -151,11 +151,11 @@ fn unusual_character(name: &str) -> Option<String> {
 }
 
 impl Rule {
-    fn is_for(&self, names: &[String]) -> bool {
-        self.client == ALL || self.name_in(names).is_some()
+    fn applies_to(&self, names: &[String]) -> bool {
+        self.client == ALL || self.matching_name(names).is_some()
     }
 
-    fn name_in<'a>(&self, names: &'a [String]) -> Option<&'a String> {
+    fn matching_name<'a>(&self, names: &'a [String]) -> Option<&'a String> {
         names.iter().find(|name| **name == self.client || (name.eq_ignore_ascii_case(&self.client) && !is_uri(name)))
     }
 

@@ -75,7 +75,7 @@ fn each_action_is_allowed_by_a_rule_and_refused_without_one() {
 fn the_refusals_have_the_specified_texts() {
     let (_dir, access) = access("[[rule]]\nclient = \"operator\"\nmay = [\"list\"]");
     let shop = caller("shop", &access.expect("right"));
-    assert_listed("no-rule", shop.may_anything("open a session"));
+    assert_listed("no-rule", shop.check_any_permission("open a session"));
     assert_listed("no-rule", shop.may(Action::List, "the quota has reached its limit"));
     assert_listed("other", shop.may(Action::List, &"a".repeat(256)));
 }
@@ -157,7 +157,7 @@ fn only_the_requests_that_acquire_a_lock_are_refused() {
 }
 
 #[test]
-fn a_wrong_file_is_refused_with_its_place_and_cause() {
+fn an_invalid_file_is_rejected_with_the_errors_location_and_cause() {
     for (text, expected) in [
         ("[[rule]]\nclient = \"a\"\nmay = [\"fly\"]", "access.toml:3: unknown value `fly`, expected one of `acquire`"),
         ("[[rule]]\nclient = \"a\"\n", "'may' is empty or missing"),
@@ -216,7 +216,7 @@ fn changed_rules_are_used_at_once_and_damaged_ones_are_ignored() {
 }
 
 #[test]
-fn a_certificate_counts_for_one_identity_and_a_further_name_evades_no_quota() {
+fn a_certificate_maps_to_one_identity_and_an_extra_name_cannot_evade_a_quota() {
     let long = format!("spiffe://a/{}", "x".repeat(2000));
     let (_dir, access) = access(&format!(
         "rule = [
@@ -240,14 +240,17 @@ fn a_certificate_counts_for_one_identity_and_a_further_name_evades_no_quota() {
     ] {
         let caller = caller(names, &access);
         let quota = Quota { sessions: Some(sessions), marks: Some(4), ..Quota::default() };
-        assert_eq!((&*caller.identity(), caller.quota(), caller.may_anything("").is_ok()), (identity, quota, has_rule));
+        assert_eq!(
+            (&*caller.identity(), caller.quota(), caller.check_any_permission("").is_ok()),
+            (identity, quota, has_rule)
+        );
     }
     let [one, other] = [&long, &format!("{long}y")].map(|name| caller(name, &access));
     assert_eq!((one.identity().len(), one.quota().sessions, other.quota().sessions), (255, Some(9), Some(3)));
 }
 
 #[test]
-fn a_file_that_allows_nothing_replaces_no_rules_and_is_reported_after_a_start() {
+fn a_file_that_allows_nothing_does_not_replace_the_rules_and_is_reported_at_startup() {
     for text in ["", "# from a template\n", "rule = []", "[[rule]]\nclient = '*'\nquota = { sessions = 1 }"] {
         let (dir, rules) = access(RULES);
         let rules = rules.expect("valid");

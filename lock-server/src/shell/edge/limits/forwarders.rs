@@ -12,7 +12,7 @@ use rsm_service::ConnectionCounters;
 
 /// One in this many of a member's forwarded connections is held in reserve. The alert fires before the reserve is
 /// reached.
-const RESERVE_PART: usize = 8;
+const RESERVE_DIVISOR: usize = 8;
 
 /// The members that forward connections to this one.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ impl Forwarders {
     }
 
     pub(crate) fn has_only_reserve(&self, host: IpAddr) -> bool {
-        self.hosts.lock().get(&host).is_some_and(|open| *open >= self.most - self.most / RESERVE_PART)
+        self.hosts.lock().get(&host).is_some_and(|open| *open >= self.most - self.most / RESERVE_DIVISOR)
     }
 
     pub(crate) fn join(&self, host: IpAddr) -> Forwarded<'_> {

@@ -16,7 +16,7 @@ use lock_protocol::phrases::CONNECTIONS;
 use parking_lot::Mutex;
 
 /// How long a new primary keeps seats free for existing sessions.
-pub(crate) const RETURN_TIME: Duration = Duration::from_secs(5);
+pub(crate) const RECONNECT_WINDOW: Duration = Duration::from_secs(5);
 /// How many connections a new primary can take over per millisecond, with time left for other work.
 const CONNECTIONS_PER_MS: usize = 6;
 /// The same with TLS, where the handshake is most of the work.
@@ -132,7 +132,7 @@ impl Seat {
     }
 
     /// Frees the seat, because the connection's sessions have gone.
-    pub(crate) fn give_back(&self) {
+    pub(crate) fn release(&self) {
         self.seats.taken.fetch_sub(self.is_taken.swap(false, Relaxed).into(), Relaxed);
         self.seats.attached.fetch_sub(self.attached.swap(0, Relaxed), Relaxed);
     }
@@ -140,7 +140,7 @@ impl Seat {
 
 impl Drop for Seat {
     fn drop(&mut self) {
-        self.give_back();
+        self.release();
     }
 }
 
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_primary_keeps_seats_for_the_sessions_that_have_not_come_back() {
+    fn a_new_primary_reserves_seats_for_sessions_that_have_not_reconnected() {
         let seats = Seats::new(Some(3), 1000);
         let shared = seats.seat();
         let new = seats.seat();
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_follows_the_file_descriptors() {
+    fn the_limit_is_derived_from_the_file_descriptor_limit() {
         assert_eq!((Seats::new(None, 800).most, Seats::new(Some(5000), 800).most), (700, 700));
     }
 }

@@ -50,7 +50,7 @@ pub(crate) struct Listed<'a> {
 struct Calls(Mutex<(usize, Instant)>);
 
 /// Counts a call as in flight until this is dropped.
-pub(crate) struct UnderWay(Arc<Calls>);
+pub(crate) struct InFlightGuard(Arc<Calls>);
 
 impl Spares {
     /// Lists a connection. Serve it in an `Abortable` with the returned registration.
@@ -91,7 +91,7 @@ impl Spares {
         while primary.changed().await.is_ok() {
             if *primary.borrow_and_update() != Some(handle.member()) {
                 for entry in self.0.lock().connections.values() {
-                    entry.seat.give_back();
+                    entry.seat.release();
                 }
             }
         }
@@ -106,10 +106,10 @@ impl Entry {
 }
 
 impl Listed<'_> {
-    pub(crate) fn begin_call(&self) -> UnderWay {
+    pub(crate) fn begin_call(&self) -> InFlightGuard {
         let (under_way, _) = &mut *self.calls.0.lock();
         *under_way += 1;
-        UnderWay(Arc::clone(&self.calls))
+        InFlightGuard(Arc::clone(&self.calls))
     }
 }
 
@@ -122,7 +122,7 @@ impl Drop for Listed<'_> {
     }
 }
 
-impl Drop for UnderWay {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         let (under_way, last_ended) = &mut *self.0.0.lock();
         *under_way -= 1;
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn no_further_connection_is_closed_until_the_last_ones_have_ended() {
+    async fn no_more_connections_are_closed_until_the_previous_ones_are_gone() {
         let spares = Spares::default();
         let seats = Seats::new(None, 1000);
         let [first, _second] = [(); 2].map(|()| spares.list(Arc::new(seats.seat())));

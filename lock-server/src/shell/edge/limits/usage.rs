@@ -32,20 +32,20 @@ pub(crate) struct Resources {
 }
 
 /// The replicated state's part of a [`Usage`].
-pub(crate) struct StateUse {
+pub(crate) struct StateUsage {
     resources: Vec<ResourceUse>,
     identities: BTreeMap<String, Amounts<u64>>,
     after: Option<String>,
 }
 
-impl StateUse {
+impl StateUsage {
     /// Reads one page of identities, plus the first identity of the next page.
     pub(crate) fn read(machine: &Machine, after: Option<String>) -> Self {
         let resources =
             machine.resources().map(|(name, used, limit)| ResourceUse { resource: name.into(), used, limit });
         let identities = machine.usage(after.as_deref()).take(PAGE_MAX_ENTRIES + 1);
         let identities = identities.map(|(identity, used)| (identity.to_owned(), used)).collect();
-        StateUse { resources: resources.into(), identities, after }
+        StateUsage { resources: resources.into(), identities, after }
     }
 }
 
@@ -70,8 +70,8 @@ impl Resources {
     }
 
     /// Adds the quotas, and the usage outside the replicated state.
-    pub(crate) fn usage(&self, state: StateUse) -> Usage {
-        let StateUse { mut resources, mut identities, after } = state;
+    pub(crate) fn usage(&self, state: StateUsage) -> Usage {
+        let StateUsage { mut resources, mut identities, after } = state;
         let notices = ("notice_queue", self.revoker.waiting().max(self.retryer.waiting()), EVENTS_MAX);
         let own = self.watches.resources().into_iter().chain(self.shares.resources());
         let own = own.chain([self.seats.resource(), notices, self.forwarders.resource()]);
@@ -112,7 +112,7 @@ impl Service {
     /// Returns the member's resource usage, and one page of the identities after `after`. A client that may not list
     /// all locks sees only its own identity.
     pub(crate) async fn on_usage(&self, mut after: Option<String>) -> Result<Usage, Refusal> {
-        self.caller.may_anything("read the usage")?;
+        self.caller.check_any_permission("read the usage")?;
         check_size("an identity", after.as_deref().unwrap_or_default(), IDENTITY_MAX_BYTES)?;
         if self.caller.may(Action::List, "").is_ok() {
             return self.usage_page(after).await;
@@ -137,7 +137,7 @@ impl Service {
     }
 
     async fn usage_page(&self, after: Option<String>) -> Result<Usage, Refusal> {
-        let state = self.read_page(move |application| StateUse::read(application.machine(), after)).await?;
+        let state = self.read_page(move |application| StateUsage::read(application.machine(), after)).await?;
         Ok(self.edge.resources.usage(state))
     }
 }

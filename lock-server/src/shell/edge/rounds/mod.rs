@@ -53,7 +53,7 @@ struct Call {
 type Round = Vec<(usize, Call)>;
 
 impl AllRounds {
-    pub(super) fn of_this_thread(&self, handle: &Handle) -> Rounds {
+    pub(super) fn for_current_thread(&self, handle: &Handle) -> Rounds {
         let member = handle.clone();
         let handle = handle.clone();
         let start = || Rounds::start(move |commands| handle.submit_all(commands), async move { member.ended().await });

@@ -8,7 +8,7 @@ use crate::shell::edge::limits::shares::{ConnectionShare, Lane, Shares};
 /// A round's commands, and the sender for its replies.
 type Submitted = (Vec<Vec<u8>>, oneshot::Sender<Replies>);
 
-struct Scene {
+struct Fixture {
     rounds: Rounds,
     share: ConnectionShare,
     submitted: mpsc::UnboundedReceiver<Submitted>,
@@ -16,7 +16,7 @@ struct Scene {
     replica: Option<oneshot::Sender<()>>,
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         let (queue, submitted) = mpsc::unbounded_channel();
         let (replica, ended) = oneshot::channel();
@@ -26,11 +26,11 @@ impl Scene {
             replies.map(Result::unwrap_or_default)
         };
         let rounds = Rounds::start(submit, ended.map(drop));
-        Scene { rounds, share: Shares::new(10).join(None), submitted, replica: Some(replica) }
+        Fixture { rounds, share: Shares::new(10).join(None), submitted, replica: Some(replica) }
     }
 
     fn room(&self, commands: &[Vec<u8>]) -> Option<Room> {
-        self.share.room_now(Lane::Acquire, commands)
+        self.share.try_reserve_room(Lane::Acquire, commands)
     }
 
     fn join(&self, commands: Vec<Vec<u8>>) -> oneshot::Receiver<Replies> {
@@ -41,11 +41,11 @@ impl Scene {
     }
 
     async fn next_round(&mut self) -> Submitted {
-        soon(self.submitted.recv()).await.expect("the task runs")
+        with_timeout(self.submitted.recv()).await.expect("the task runs")
     }
 }
 
-async fn soon<T>(future: impl Future<Output = T>) -> T {
+async fn with_timeout<T>(future: impl Future<Output = T>) -> T {
     tokio::time::timeout(Duration::from_secs(30), future).await.expect("in time")
 }
 
@@ -55,7 +55,7 @@ fn echo((commands, reply): Submitted) {
 
 #[tokio::test]
 async fn calls_that_arrive_together_share_a_round_and_get_their_own_replies() {
-    let mut scene = Scene::new();
+    let mut scene = Fixture::new();
     let calls = [vec![vec![1], vec![2]], vec![vec![3]]];
     let replies = calls.clone().map(|commands| scene.join(commands));
     assert_eq!(scene.join(Vec::new()).try_recv(), Ok(Vec::new()), "a call without commands does not wait");
@@ -63,47 +63,47 @@ async fn calls_that_arrive_together_share_a_round_and_get_their_own_replies() {
     assert_eq!(round.0, [[1], [2], [3]]);
     echo(round);
     for (commands, replies) in calls.into_iter().zip(replies) {
-        assert_eq!(soon(replies).await, Ok(commands.into_iter().map(Ok).collect()));
+        assert_eq!(with_timeout(replies).await, Ok(commands.into_iter().map(Ok).collect()));
     }
 }
 
 #[tokio::test]
 async fn a_small_call_does_not_wait_for_the_replies_of_a_large_one() {
-    let mut scene = Scene::new();
+    let mut scene = Fixture::new();
     let [before, _large, after] = [1, 64 << 10, 1].map(|bytes| scene.join(vec![vec![7; bytes]]));
     echo(scene.next_round().await);
     let _unanswered = scene.next_round().await;
     echo(scene.next_round().await);
     for small in [before, after] {
-        assert_eq!(soon(small).await, Ok(vec![Ok(vec![7])]));
+        assert_eq!(with_timeout(small).await, Ok(vec![Ok(vec![7])]));
     }
 }
 
 #[tokio::test]
 async fn c2_a_cancelled_call_is_submitted_and_keeps_its_room_until_its_ops_are_answered() {
-    let mut scene = Scene::new();
+    let mut scene = Fixture::new();
     let whole_window = vec![vec![0; 1 << 20]];
     drop(scene.join(whole_window.clone()));
     let round = scene.next_round().await;
     assert!(scene.room(&[vec![0]]).is_none());
     echo(round);
-    soon(scene.share.room(Lane::Acquire, &whole_window)).await.expect("the room is free");
+    with_timeout(scene.share.room(Lane::Acquire, &whole_window)).await.expect("the room is free");
 }
 
 #[tokio::test]
-async fn the_end_of_the_replica_ends_the_calls_that_it_has_not_answered() {
-    let mut scene = Scene::new();
+async fn stopping_the_replica_ends_its_unanswered_calls() {
+    let mut scene = Fixture::new();
     let call = scene.join(vec![vec![1]]);
     let _unanswered = scene.next_round().await;
     scene.replica = None;
-    assert!(soon(call).await.is_err());
+    assert!(with_timeout(call).await.is_err());
 }
 
 #[tokio::test]
 async fn a_call_that_panics_does_not_stop_the_others() {
-    let mut scene = Scene::new();
+    let mut scene = Fixture::new();
     scene.rounds.join(vec![vec![1]], scene.room(&[]).expect("room"), |_| panic!("a bug"));
     let other = scene.join(vec![vec![2]]);
     echo(scene.next_round().await);
-    assert_eq!(soon(other).await, Ok(vec![Ok(vec![2])]));
+    assert_eq!(with_timeout(other).await, Ok(vec![Ok(vec![2])]));
 }

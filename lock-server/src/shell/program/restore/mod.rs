@@ -65,13 +65,13 @@ pub(crate) struct RestoreFlags {
 
 /// Creates the data directory of the new cluster's first member.
 pub(crate) async fn restore(flags: RestoreFlags) -> ExitCode {
-    match restored(flags).await {
+    match run_restore(flags).await {
         Ok(text) => PROGRAM.print(&text),
         Err(line) => PROGRAM.complain(&line),
     }
 }
 
-async fn restored(flags: RestoreFlags) -> Result<String, String> {
+async fn run_restore(flags: RestoreFlags) -> Result<String, String> {
     let (settings, admission) = settings::resolve(flags.settings, flags.config)?;
     let node = &settings.node;
     make_new_files_private();
@@ -125,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_default_of_the_longest_lease_is_the_highest_possible_lease() {
+    fn longest_lease_defaults_to_the_maximum_lease() {
         assert_eq!(input::duration("1h"), Ok(LEASE_MAX));
     }
 }

@@ -136,7 +136,7 @@ fn add_timer_file(sources: &mut Vec<Source>, path: &Path) {
         Ok(backup) if backup.fits(sources) => sources.push(backup),
         Ok(backup) => {
             // Its members may still be serving.
-            sources.push(backup.only_members());
+            sources.push(backup.keep_only_members());
             warn(&format!(
                 "the state in {name} is left out, because it belongs to a different cluster than the other sources; \
                  to use it, pass it as an argument"

@@ -83,7 +83,7 @@ impl Report<'_> {
             text += "that is longer than --max-lease, because the restored data contains a longer lease, reservation \
                  or wait\n";
         }
-        if plan.members.len() > 1 { text + &self.begin_of_wait() } else { text }
+        if plan.members.len() > 1 { text + &self.wait_start() } else { text }
     }
 
     fn next_steps(&self) -> String {
@@ -103,7 +103,7 @@ impl Report<'_> {
         text + "then: run 'lockctl status', which shows the remaining wait, or the next step\n"
     }
 
-    fn begin_of_wait(&self) -> String {
+    fn wait_start(&self) -> String {
         let members = &self.plan.members;
         let mut text = format!(
             "the wait begins when {} of the {} members are running in the new cluster",
@@ -133,7 +133,7 @@ impl Report<'_> {
         match warning {
             Warning::Source(line) => line.clone(),
             Warning::ParkedLocks { count, names } => parked_locks(*count, names),
-            Warning::TokenJump(line) => format!("{line}; {}", self.steps_to_repeat()),
+            Warning::TokenJump(line) => format!("{line}; {}", self.retry_steps()),
             Warning::NotConfigured { old, is_added, is_unrelated } => {
                 let condition =
                     if *is_unrelated { "if the new cluster replaces the other source's cluster: " } else { "" };
@@ -154,7 +154,7 @@ impl Report<'_> {
                 "the old cluster's last member list is unknown; if it differs from the configured members, the new \
                  cluster may grant locks while the old one is still active; in that case, correct --cluster and \
                  restore again; {}",
-                self.steps_to_repeat()
+                self.retry_steps()
             ),
             Warning::UnknownMembers => {
                 "the old cluster's last member list is unknown; if any old members are running with their old data, \
@@ -170,7 +170,7 @@ impl Report<'_> {
     }
 
     /// The new store must not be a source for the next attempt, because it has the new tokens.
-    fn steps_to_repeat(&self) -> String {
+    fn retry_steps(&self) -> String {
         let mut text = format!(
             "if clients have used the new cluster, restore from its own directory; otherwise stop all members, and \
              remove everything in {} except the subdirectories before-restore-*",

@@ -18,7 +18,7 @@ fn only_open_sessions_count_against_the_limit_and_ended_ones_leave_nothing_behin
         }
     }
     assert_matches!(script.sessions.open(script.now, SessionKey(2 * max), new(0)), Err(Refusal::Limit(_)));
-    script.pass(LEASE);
+    script.advance(LEASE);
     let Sessions { sessions, by_request_id, timers, ended, ended_until, .. } = &script.sessions;
     assert_eq!([sessions.len(), by_request_id.len(), timers.len(), ended.len(), ended_until.len()], [0; 5]);
     assert_eq!((script.ended.len(), script.sessions.counts().expired), (2 * SESSIONS_MAX, SESSIONS_MAX as u64));
@@ -28,12 +28,12 @@ fn only_open_sessions_count_against_the_limit_and_ended_ones_leave_nothing_behin
 fn the_cluster_session_outlives_a_close_that_a_renewal_has_overtaken() {
     let mut script = Script::new();
     let key = script.open(1);
-    script.try_take(key, numbered(1)).expect("it is free");
+    script.try_acquire(key, numbered(1)).expect("it is free");
     script.renew(key, numbered(3));
     assert_eq!(script.sessions.close(script.now, key, numbered(2)), Ok(vec![]));
-    script.pass(LEASE - Duration::from_millis(1));
+    script.advance(LEASE - Duration::from_millis(1));
     assert_eq!((script.held.len(), script.ended.len()), (1, 0));
-    script.pass(Duration::from_millis(1));
+    script.advance(Duration::from_millis(1));
     assert_eq!((script.held.len(), script.ended), (0, vec![(key, Ending::Closed)]));
 }
 
@@ -49,12 +49,12 @@ fn a_stopping_service_serves_only_holders_and_never_gives_their_locks_back() {
     script.take(holder, "b");
     assert_eq!((script.sessions.counts().busy, script.acquiring.len()), (1, 0));
     script.sessions.finish();
-    script.cluster();
+    script.apply_effects();
     assert_eq!((script.held.len(), script.ended), (2, vec![(holder, Ending::Abandoned), (waiter, Ending::Closed)]));
 }
 
 #[test]
-fn a_new_permit_does_not_end_the_promise_of_the_lost_one_that_it_replaces() {
+fn a_new_permit_does_not_cut_short_the_guarantee_of_the_lost_one_it_replaces() {
     let mut script = Script::new();
     let key = script.open(1);
     let item = Item::Permit { name: name("a").name().clone(), id: String::new() };
@@ -62,27 +62,27 @@ fn a_new_permit_does_not_end_the_promise_of_the_lost_one_that_it_replaces() {
     for token in [1, 2] {
         script.lose(token - 1);
         let Ok(Asked::Waits(id)) = script.sessions.ask(script.now, key, PLAIN, &wanted, None) else { panic!("new") };
-        script.cluster();
+        script.apply_effects();
         let asked = script.sessions.ask(script.now, key, PLAIN, &wanted, Some(id));
         assert_matches!(asked, Ok(Asked::Held(held)) if held[0].token == token);
-        script.pass(LEASE / 4);
+        script.advance(LEASE / 4);
     }
     assert_eq!(script.held.len(), 2);
     assert_eq!(script.renew(key, PLAIN).lost[0].token, 1);
-    script.pass(LEASE / 2);
+    script.advance(LEASE / 2);
     assert_eq!((script.held.len(), script.held[0].token), (1, 2));
 }
 
 #[test]
-fn a_change_that_a_later_one_has_overtaken_does_nothing() {
+fn a_change_overtaken_by_a_later_one_has_no_effect() {
     let mut script = Script::new();
     let key = script.open(1);
-    let token = script.try_take(key, numbered(2)).expect("it is free").token;
+    let token = script.try_acquire(key, numbered(2)).expect("it is free").token;
     let mut change = |number, lock| script.sessions.change(script.now, key, numbered(number), &name(lock));
-    assert_eq!(change(1, "a"), Ok(Changeable::Overtaken));
-    assert_matches!(change(4, "a"), Ok(Changeable::Held(_)));
-    assert_eq!(change(3, "a"), Ok(Changeable::Overtaken));
+    assert_eq!(change(1, "a"), Ok(ChangeResult::Overtaken));
+    assert_matches!(change(4, "a"), Ok(ChangeResult::Held(_)));
+    assert_eq!(change(3, "a"), Ok(ChangeResult::Overtaken));
     assert_matches!(change(5, "b"), Err(Refusal::Conflict(_)));
     script.lose(token);
-    assert_eq!(script.sessions.change(script.now, key, numbered(6), &name("a")), Ok(Changeable::Lost));
+    assert_eq!(script.sessions.change(script.now, key, numbered(6), &name("a")), Ok(ChangeResult::Lost));
 }

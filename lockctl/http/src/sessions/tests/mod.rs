@@ -82,7 +82,7 @@ impl Script {
 
     fn ask(&mut self, key: SessionKey, names: &[&str], earlier: Option<WaitId>) -> Result<Asked, Refusal> {
         let asked = self.sessions.ask(self.now, key, PLAIN, &wanted(names), earlier);
-        self.cluster();
+        self.apply_effects();
         asked
     }
 
@@ -100,7 +100,7 @@ impl Script {
     }
 
     /// Carries out the effects, acting as a cluster whose semaphores have no limit.
-    fn cluster(&mut self) {
+    fn apply_effects(&mut self) {
         loop {
             for effect in self.sessions.take_effects() {
                 match effect {
@@ -132,11 +132,11 @@ impl Script {
     }
 
     /// Asks for the lock `a` once. Returns it if the session gets it without waiting for a holder.
-    fn try_take(&mut self, key: SessionKey, sent: Sent) -> Option<HeldLock> {
+    fn try_acquire(&mut self, key: SessionKey, sent: Sent) -> Option<HeldLock> {
         let mut earlier = None;
         for _ in 0..2 {
             let asked = self.sessions.ask(self.now, key, sent, &wanted(&["a"]), earlier);
-            self.cluster();
+            self.apply_effects();
             match asked {
                 Ok(Asked::Held(mut held)) => return held.pop(),
                 Ok(Asked::Waits(id)) => earlier = Some(id),
@@ -144,24 +144,24 @@ impl Script {
             }
         }
         self.sessions.leave(self.now, earlier?, false);
-        self.cluster();
+        self.apply_effects();
         None
     }
 
     /// Releases the lock `a`.
     fn release(&mut self, key: SessionKey, sent: Sent) {
         drop(self.sessions.release(self.now, key, sent, &[name("a")]));
-        self.cluster();
+        self.apply_effects();
     }
 
     fn renew(&mut self, key: SessionKey, sent: Sent) -> Locks {
         self.sessions.renew(self.now, key, sent).unwrap_or_default()
     }
 
-    fn pass(&mut self, time: Duration) {
+    fn advance(&mut self, time: Duration) {
         self.now += time;
         self.sessions.expire(self.now);
-        self.cluster();
+        self.apply_effects();
     }
 
     fn lose(&self, token: u64) {
@@ -195,11 +195,11 @@ fn a_lock_passes_from_one_session_to_the_next_and_never_belongs_to_two() {
     let Ok(Asked::Waits(id)) = script.ask(other, &["a"], None) else { panic!("it is in use") };
     assert_eq!(script.ask(other, &["a"], Some(id)), Ok(Asked::Waits(id)));
     assert_eq!(script.sessions.release(script.now, one, PLAIN, &[name("a")]), Ok(vec![]));
-    script.cluster();
+    script.apply_effects();
     let Ok(Asked::Held(held)) = script.ask(other, &["a"], Some(id)) else { panic!("it is free") };
     assert!(held[0].token > token);
     assert_eq!(script.sessions.release(script.now, one, PLAIN, &[name("a")]), Ok(vec![]), "a repeated release");
-    script.cluster();
+    script.apply_effects();
     assert_eq!((script.held.len(), script.held[0].token), (1, held[0].token));
 }
 
@@ -208,9 +208,9 @@ fn a_dead_caller_loses_its_locks_after_its_lease() {
     let mut script = Script::new();
     let key = script.open(1);
     script.take(key, "a");
-    script.pass(LEASE - Duration::from_millis(1));
+    script.advance(LEASE - Duration::from_millis(1));
     assert_eq!(script.held.len(), 1);
-    script.pass(Duration::from_millis(1));
+    script.advance(Duration::from_millis(1));
     assert_eq!((script.held.len(), script.ended.as_slice()), (0, [(key, Ending::Expired)].as_slice()));
     assert_eq!(script.sessions.renew(script.now, key, PLAIN), Err(Refusal::Gone));
 }
@@ -223,7 +223,7 @@ fn a_session_does_not_end_while_its_request_waits() {
     script.take(one, "a");
     let Ok(Asked::Waits(id)) = script.ask(other, &["a"], None) else { panic!("it is in use") };
     for _ in 0..3 {
-        script.pass(LEASE / 2);
+        script.advance(LEASE / 2);
         script.sessions.renew(script.now, one, PLAIN).expect("it lives");
     }
     script.sessions.leave(script.now, id, false);
@@ -238,20 +238,20 @@ fn a_place_in_the_queue_is_kept_for_a_while_and_then_given_up() {
     script.take(one, "a");
     let Ok(Asked::Waits(id)) = script.ask(other, &["a"], None) else { panic!("it is in use") };
     script.sessions.leave(script.now, id, true);
-    script.pass(PLACE_KEPT / 2);
+    script.advance(QUEUE_PLACE_TTL / 2);
     assert_eq!(script.ask(other, &["a"], None), Ok(Asked::Waits(id)), "the same place");
     script.sessions.leave(script.now, id, true);
     script.sessions.close(script.now, one, PLAIN).expect("it lives");
-    script.cluster();
+    script.apply_effects();
     assert_eq!(script.held.len(), 1, "granted, and kept for the session");
-    script.pass(PLACE_KEPT);
+    script.advance(QUEUE_PLACE_TTL);
     assert!(script.held.is_empty(), "the session did not ask again");
 
     script.take(other, "a");
     let one = script.open(3);
     let Ok(Asked::Waits(id)) = script.ask(one, &["a"], None) else { panic!("it is in use") };
     script.sessions.leave(script.now, id, false);
-    script.cluster();
+    script.apply_effects();
     assert!(script.acquiring.is_empty(), "a request that does not wait keeps no place");
 }
 
@@ -267,12 +267,12 @@ fn a_lost_lock_is_reported_until_the_caller_confirms_it() {
         let locks = script.sessions.renew(script.now, key, PLAIN).expect("it lives");
         assert_eq!((locks.held.len(), &locks.lost), (1, &lost));
     }
-    script.cluster();
+    script.apply_effects();
     assert_eq!(script.held.len(), 2, "the caller may still use it");
     for _ in 0..2 {
         assert_eq!(script.sessions.release(script.now, key, PLAIN, &[name("a")]), Ok(lost.clone()));
     }
-    script.cluster();
+    script.apply_effects();
     assert_eq!(script.held.len(), 1);
     assert!(script.sessions.renew(script.now, key, PLAIN).expect("it lives").lost.is_empty());
     assert!(script.take(key, "a") > token);
@@ -308,12 +308,12 @@ fn a_repeated_open_or_close_has_the_same_result() {
     script.take(first, "a");
     assert_eq!(script.sessions.close(script.now, first, PLAIN), Ok(vec![]));
     assert_eq!(script.sessions.close(script.now, first, PLAIN), Ok(vec![]));
-    script.cluster();
+    script.apply_effects();
     assert!(script.held.is_empty());
     assert_eq!(script.sessions.renew(script.now, first, PLAIN), Err(Refusal::Gone));
     let next = script.sessions.open(script.now, SessionKey(3), new()).expect("there is room");
     assert_eq!(next.0, 3);
-    script.pass(LEASE);
+    script.advance(LEASE);
     assert_eq!(script.sessions.close(script.now, first, PLAIN), Err(Refusal::Gone));
 }
 
@@ -324,7 +324,7 @@ fn a_grant_for_a_session_that_has_ended_is_given_back() {
     let asked = script.sessions.ask(script.now, key, PLAIN, &wanted(&["a"]), None);
     let Ok(Asked::Waits(id)) = asked else { panic!("the cluster has not answered") };
     script.sessions.close(script.now, key, PLAIN).expect("it lives");
-    script.cluster();
+    script.apply_effects();
     let valid = Rc::new(Cell::new(LEASE));
     let guard = Guard { item: name("a"), kind: wanted(&[]).kind, token: 7, valid };
     script.sessions.on_acquired(id, Ok(vec![guard.clone()]));
@@ -332,7 +332,7 @@ fn a_grant_for_a_session_that_has_ended_is_given_back() {
 }
 
 #[test]
-fn the_number_of_locks_of_a_session_is_limited() {
+fn the_number_of_locks_per_session_is_limited() {
     let mut script = Script::new();
     let key = script.open(1);
     for number in 0..LOCKS_MAX {
@@ -352,8 +352,8 @@ fn numbered(sequence: u64) -> Sent {
 fn a_release_or_close_that_is_older_than_the_latest_acquire_does_nothing() {
     let mut script = Script::new();
     let key = script.open(1);
-    let token = script.try_take(key, numbered(1)).expect("it is free").token;
-    assert_eq!(script.try_take(key, numbered(4)).map(|held| held.token), Some(token));
+    let token = script.try_acquire(key, numbered(1)).expect("it is free").token;
+    assert_eq!(script.try_acquire(key, numbered(4)).map(|held| held.token), Some(token));
     script.release(key, numbered(2));
     assert_eq!(script.sessions.close(script.now, key, numbered(3)), Ok(vec![]));
     let locks = script.renew(key, numbered(5));
@@ -363,59 +363,59 @@ fn a_release_or_close_that_is_older_than_the_latest_acquire_does_nothing() {
 }
 
 #[test]
-fn a_release_that_a_renewal_has_overtaken_takes_effect_when_the_promise_is_over() {
+fn a_release_overtaken_by_a_renewal_takes_effect_when_the_guarantee_expires() {
     let mut script = Script::new();
     let key = script.open(1);
-    script.try_take(key, numbered(1)).expect("it is free");
+    script.try_acquire(key, numbered(1)).expect("it is free");
     script.renew(key, numbered(3));
     script.release(key, numbered(2));
-    script.pass(LEASE / 2);
+    script.advance(LEASE / 2);
     assert_eq!((script.renew(key, numbered(4)), script.held.len()), (Locks::default(), 1));
-    script.pass(LEASE / 2);
+    script.advance(LEASE / 2);
     assert!(script.held.is_empty());
 }
 
 #[test]
-fn a_release_without_a_number_that_may_be_older_than_a_repeated_acquire_is_reported_as_a_loss() {
+fn an_unnumbered_release_that_may_predate_a_repeated_acquire_is_reported_as_a_loss() {
     let on = |second| Sent { sequence: None, connected_at: Duration::from_secs(second) };
     // The acquire is repeated at second 2, on the connection that was opened at second 1.
     for (connection, may_be_older) in [(0, true), (1, false), (3, false)] {
         let mut script = Script::new();
         let key = script.open(1);
-        let token = script.try_take(key, on(0)).expect("it is free").token;
-        script.pass(Duration::from_secs(2));
-        script.try_take(key, on(1)).expect("it is held");
-        script.pass(Duration::from_secs(2));
+        let token = script.try_acquire(key, on(0)).expect("it is free").token;
+        script.advance(Duration::from_secs(2));
+        script.try_acquire(key, on(1)).expect("it is held");
+        script.advance(Duration::from_secs(2));
         script.release(key, on(connection));
         let lost = Vec::from_iter(may_be_older.then(|| LostLock { item: name("a"), token }));
         assert_eq!(script.renew(key, on(1)), Locks { held: vec![], lost });
         assert_eq!(script.held.len(), usize::from(may_be_older), "connection {connection}");
-        script.pass(LEASE - Duration::from_secs(2));
+        script.advance(LEASE - Duration::from_secs(2));
         assert!(script.held.is_empty());
     }
 }
 
 #[test]
-fn asking_again_confirms_a_loss_only_after_an_answer_has_reported_it() {
+fn a_repeated_acquire_confirms_a_loss_only_after_a_response_has_reported_it() {
     let mut script = Script::new();
     let key = script.open(1);
-    let token = script.try_take(key, numbered(1)).expect("it is free").token;
+    let token = script.try_acquire(key, numbered(1)).expect("it is free").token;
     script.lose(token);
-    assert_eq!(script.try_take(key, numbered(2)), None);
+    assert_eq!(script.try_acquire(key, numbered(2)), None);
     assert_eq!(script.renew(key, numbered(4)).lost, [LostLock { item: name("a"), token }]);
-    assert_eq!(script.try_take(key, numbered(3)), None, "it was sent before the report");
-    assert!(script.try_take(key, numbered(5)).expect("the loss is confirmed").token > token);
+    assert_eq!(script.try_acquire(key, numbered(3)), None, "it was sent before the report");
+    assert!(script.try_acquire(key, numbered(5)).expect("the loss is confirmed").token > token);
 }
 
 #[test]
-fn a_loss_that_no_answer_has_reported_is_reported_after_its_promise_is_over() {
+fn an_unreported_loss_is_reported_after_its_guarantee_expires() {
     let mut script = Script::new();
     let key = script.open(1);
     let token = script.take(key, "a");
     script.lose(token);
-    script.pass(LEASE / 2);
-    assert_eq!(script.try_take(key, PLAIN), None);
-    script.pass(LEASE / 2);
+    script.advance(LEASE / 2);
+    assert_eq!(script.try_acquire(key, PLAIN), None);
+    script.advance(LEASE / 2);
     let next = script.take(key, "a");
     let locks = script.renew(key, PLAIN);
     assert_eq!((locks.held[0].token, locks.lost), (next, vec![LostLock { item: name("a"), token }]));
@@ -426,7 +426,7 @@ proptest! {
 
     /// One session's requests arrive in any order, while another session tries to acquire the lock.
     #[test]
-    fn no_request_ends_a_promise_that_was_made_after_it_was_sent(
+    fn no_request_cuts_short_a_guarantee_given_after_it_was_sent(
         requests in prop::collection::vec((0..8u8, 0..3000u64), 1..12)
             .prop_map(|kinds| (1u64..).zip(kinds).collect::<Vec<_>>())
             .prop_shuffle(),
@@ -440,7 +440,7 @@ proptest! {
         for (number, (kind, pause_ms)) in requests {
             let sent = numbered(number);
             let held = match kind {
-                0..=2 => script.try_take(key, sent),
+                0..=2 => script.try_acquire(key, sent),
                 3 => {
                     let mut locks = script.renew(key, sent);
                     if !locks.lost.is_empty() {
@@ -462,9 +462,9 @@ proptest! {
                 }
             };
             guarantees.extend(held.map(|held| (number, script.now + Duration::from_millis(held.valid_ms))));
-            script.pass(Duration::from_millis(pause_ms));
+            script.advance(Duration::from_millis(pause_ms));
             let other = script.open(100 + u128::from(number));
-            if script.try_take(other, PLAIN).is_some() {
+            if script.try_acquire(other, PLAIN).is_some() {
                 let broken = guarantees.iter().find(|(number, until)| *number > given_up && script.now < *until);
                 prop_assert_eq!(broken, None);
                 script.release(other, PLAIN);

@@ -5,7 +5,7 @@ use std::assert_matches;
 use super::*;
 
 #[test]
-fn a_release_ends_a_waiting_acquire_unless_the_numbers_say_that_it_is_older() {
+fn a_release_cancels_a_waiting_acquire_unless_its_sequence_number_is_older() {
     for (acquire, release, ends) in [
         (PLAIN, PLAIN, true),
         (numbered(1), numbered(2), true),
@@ -19,7 +19,7 @@ fn a_release_ends_a_waiting_acquire_unless_the_numbers_say_that_it_is_older() {
         script.take(holder, "a");
         let ask = |script: &mut Script, earlier| {
             let asked = script.sessions.ask(script.now, key, acquire, &wanted(&["a", "b"]), earlier);
-            script.cluster();
+            script.apply_effects();
             asked
         };
         let Ok(Asked::Waits(id)) = ask(&mut script, None) else { panic!("it waits") };
@@ -32,18 +32,18 @@ fn a_release_ends_a_waiting_acquire_unless_the_numbers_say_that_it_is_older() {
 }
 
 #[test]
-fn an_acquire_that_arrives_after_a_later_release_takes_nothing() {
+fn an_acquire_overtaken_by_a_later_release_gets_no_lock() {
     let mut script = Script::new();
     let key = script.open(1);
     script.release(key, numbered(2));
-    assert_eq!(script.try_take(key, numbered(1)), None);
+    assert_eq!(script.try_acquire(key, numbered(1)), None);
     assert!(script.held.is_empty());
     assert_matches!(script.sessions.ask(script.now, key, numbered(1), &wanted(&["b"]), None), Ok(Asked::Waits(_)));
-    assert!(script.try_take(key, numbered(3)).is_some());
+    assert!(script.try_acquire(key, numbered(3)).is_some());
 }
 
 #[test]
-fn a_forgotten_release_still_refuses_older_acquires_and_ends_no_wait_for_another_lock() {
+fn a_forgotten_release_still_rejects_older_acquires_and_cancels_no_wait_for_another_lock() {
     let mut script = Script::new();
     let holder = script.open(1);
     let key = script.open(2);
@@ -55,15 +55,15 @@ fn a_forgotten_release_still_refuses_older_acquires_and_ends_no_wait_for_another
     for number in 4..2 * LOCKS_MAX as u64 {
         script.sessions.release(script.now, key, numbered(number), &[name(&number.to_string())]).expect("it lives");
     }
-    assert_eq!(script.try_take(key, numbered(2)), None);
+    assert_eq!(script.try_acquire(key, numbered(2)), None);
     assert_eq!(ask(&mut script, Some(id)), Ok(Asked::Waits(id)));
 }
 
 #[test]
-fn a_transfer_ends_no_later_promise_begins_once_and_overtakes_older_acquires() {
+fn a_transfer_respects_later_guarantees_starts_once_and_overtakes_older_acquires() {
     let mut script = Script::new();
     let key = script.open(1);
-    let token = script.try_take(key, numbered(1)).expect("it is free").token;
+    let token = script.try_acquire(key, numbered(1)).expect("it is free").token;
     let transfer = |script: &mut Script, number, begun: Result<(), Refusal>| {
         let grant = script.sessions.transfer(script.now, key, numbered(number), &name("a"), |_| begun)?;
         Ok(grant.map(|grant| grant.token))

@@ -72,7 +72,7 @@ where
                 Some(ClientMessage::Request(request)) if calls.under_way.contains_key(&request.id) => {}
                 Some(ClientMessage::Request(request)) => {
                     let class = if (long_polls.includes)(&request.message) { Class::LongPoll } else { Class::Other };
-                    if *calls.room(class) == 0 {
+                    if *calls.free_slots(class) == 0 {
                         transport.start_send_unpin(throttled(request.id))?;
                         needs_flush = true;
                     } else {
@@ -111,7 +111,7 @@ fn throttled<Out>(request_id: u64) -> Response<Out> {
 /// The calls of a connection that are under way.
 struct Calls<F, Out, Kept> {
     /// Keyed by call id.
-    under_way: BTreeMap<u64, UnderWay>,
+    under_way: BTreeMap<u64, InFlightCall>,
     /// How many more calls of each class may start.
     room_for_long_polls: usize,
     room_for_others: usize,
@@ -131,7 +131,7 @@ enum Class {
     Other,
 }
 
-struct UnderWay {
+struct InFlightCall {
     class: Class,
     /// Arrival number. Unlike the id, it is never reused by a later call.
     number: u64,
@@ -159,7 +159,7 @@ impl<F: Future<Output = Option<(Response<Out>, Kept)>>, Out, Kept> Calls<F, Out,
         self.room_for_long_polls == 0 || self.room_for_others == 0
     }
 
-    fn room(&mut self, class: Class) -> &mut usize {
+    fn free_slots(&mut self, class: Class) -> &mut usize {
         match class {
             Class::LongPoll => &mut self.room_for_long_polls,
             Class::Other => &mut self.room_for_others,
@@ -173,16 +173,16 @@ impl<F: Future<Output = Option<(Response<Out>, Kept)>>, Out, Kept> Calls<F, Out,
             self.running.push(Abortable::new(work, registration));
             handle
         });
-        self.under_way.insert(id, UnderWay { class, number: self.arrivals, deadline, handle });
-        *self.room(class) -= 1;
+        self.under_way.insert(id, InFlightCall { class, number: self.arrivals, deadline, handle });
+        *self.free_slots(class) -= 1;
         if self.timer.as_ref().is_none_or(|timer| deadline < timer.deadline().into_std()) {
             self.timer = Some(timer(deadline));
         }
     }
 
-    fn remove(&mut self, id: u64) -> Option<UnderWay> {
+    fn remove(&mut self, id: u64) -> Option<InFlightCall> {
         let call = self.under_way.remove(&id)?;
-        *self.room(call.class) += 1;
+        *self.free_slots(call.class) += 1;
         Some(call)
     }
 
@@ -209,11 +209,11 @@ impl<F: Future<Output = Option<(Response<Out>, Kept)>>, Out, Kept> Calls<F, Out,
                 self.answers.push_back((Response { request_id: id, message: Ok(answer) }, None));
             }
         });
-        self.cancel_late_calls(context);
+        self.cancel_overdue_calls(context);
     }
 
     /// If the timer has fired, cancels the calls whose deadlines have passed and resets it to the next deadline.
-    fn cancel_late_calls(&mut self, context: &mut Context<'_>) {
+    fn cancel_overdue_calls(&mut self, context: &mut Context<'_>) {
         // A new timer wakes this task only after it has been polled, so the loop polls it too.
         while let Some(current) = &mut self.timer {
             if current.poll_unpin(context).is_pending() {

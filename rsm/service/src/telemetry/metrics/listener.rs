@@ -27,7 +27,7 @@ const LIMITS: Limits = Limits {
 const PLAIN: &str = "text/plain; charset=utf-8";
 
 /// Serves requests until the task is dropped, which also aborts any responses in progress.
-pub(crate) async fn answer_all<F: Families>(listener: Listener, probe: Arc<Probe<F>>) {
+pub(crate) async fn serve_requests<F: Families>(listener: Listener, probe: Arc<Probe<F>>) {
     daemon::http::serve(listener, LIMITS, None, move |request| answer(request, Arc::clone(&probe))).await;
 }
 

@@ -18,6 +18,6 @@ mod report;
 
 pub(crate) use counters::{Connected, Peer};
 pub use counters::{ConnectionCounters, Labelled, TurnedAway};
-pub(crate) use listener::answer_all;
+pub(crate) use listener::serve_requests;
 pub use report::Families;
 pub(crate) use report::{Probe, SILENT_MAX, status_text};

@@ -19,7 +19,7 @@ use crate::status::{MemberWatch, own_role, why_stuck};
 pub(crate) const SILENT_MAX: Duration = Duration::from_secs(30);
 /// Upper bound of the first bucket, as a power of two in ns. It holds all flushes shorter than 2^10 ns, about a
 /// microsecond.
-const FLUSH_FIRST_POWER: usize = 10;
+const FLUSH_FIRST_BUCKET_LOG2: usize = 10;
 /// Timeout for the application's own metrics, which a hung replica does not report.
 const OWN_METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 const ROLES: [(Role, &str); 7] = [
@@ -165,10 +165,10 @@ fn medium(page: &mut Page, handle: &Handle) {
     let rsm::Statistics { store, snapshots, .. } = handle.statistics();
     page.value(&LOG_WRITTEN, store.appended_bytes);
     let classes = store.flush_histogram;
-    let first: u64 = classes[..=FLUSH_FIRST_POWER].iter().sum();
+    let first: u64 = classes[..=FLUSH_FIRST_BUCKET_LOG2].iter().sum();
     // The last bucket has no upper bound.
-    let bounded = (FLUSH_FIRST_POWER + 1..classes.len() - 1).map(|power| (power, classes[power]));
-    let classes = std::iter::once((FLUSH_FIRST_POWER, first)).chain(bounded);
+    let bounded = (FLUSH_FIRST_BUCKET_LOG2 + 1..classes.len() - 1).map(|power| (power, classes[power]));
+    let classes = std::iter::once((FLUSH_FIRST_BUCKET_LOG2, first)).chain(bounded);
     let classes = classes.map(|(power, count)| ((1_u64 << power) as f64 / 1e9, count));
     page.histogram(&FLUSH, classes, store.timed_flushes, store.flush_sum_ns as f64 / 1e9);
     page.value(&SCRUBBED, store.scrubbed_bytes);

@@ -46,7 +46,7 @@ fn s10_no_cluster_is_created_while_one_member_defers_it() {
 }
 
 #[test]
-fn s10_a_creator_that_defers_gives_up_its_proposal() {
+fn s10_a_creator_that_defers_abandons_its_proposal() {
     let mut script = Script::new(3, None);
     for id in 1..=3 {
         script.start(id);

@@ -69,7 +69,7 @@ fn s3_a_primary_that_would_commit_without_a_majority_stops() {
 /// Member 1 sends two entries only to member 2 and fails. View 2 starts from members 1 and 3
 /// without them. Returns whether member 2 then acknowledges its old entries, and whether it
 /// executes them.
-fn old_branch_is_promised(mutant: Option<Mutant>) -> (bool, bool) {
+fn old_branch_is_acked_or_executed(mutant: Option<Mutant>) -> (bool, bool) {
     let mut script = Script::serving(3, mutant);
     script.commit("base");
     script.converge();
@@ -98,8 +98,8 @@ fn old_branch_is_promised(mutant: Option<Mutant>) -> (bool, bool) {
 
 #[test]
 fn s3_an_unverified_entry_is_neither_acknowledged_nor_executed() {
-    assert_eq!(old_branch_is_promised(None), (false, false));
-    assert!(old_branch_is_promised(Some(Mutant::AcksUnverified)).0, "the scenario notices an ack");
+    assert_eq!(old_branch_is_acked_or_executed(None), (false, false));
+    assert!(old_branch_is_acked_or_executed(Some(Mutant::AcksUnverified)).0, "the scenario notices an ack");
 }
 
 #[test]

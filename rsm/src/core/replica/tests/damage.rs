@@ -12,7 +12,7 @@ fn lost(member: u64, incarnation: u128, after: Viewstamp, upto: Option<Viewstamp
 }
 
 /// A member's answer: the ops of the entries that it supplies, and whether it is serving.
-fn given(script: &mut Script, by: u64, input: Input) -> (Viewstamp, Vec<u64>, bool) {
+fn answer_from(script: &mut Script, by: u64, input: Input) -> (Viewstamp, Vec<u64>, bool) {
     script.heard = Some(Vec::new());
     script.step(by, input);
     let heard = script.heard.take().expect("it was listened for");
@@ -28,7 +28,7 @@ fn given(script: &mut Script, by: u64, input: Input) -> (Viewstamp, Vec<u64>, bo
 }
 
 /// Three members that have executed five commands.
-fn five() -> (Script, Vec<Viewstamp>) {
+fn with_five_commands() -> (Script, Vec<Viewstamp>) {
     let mut script = Script::serving(3, None);
     for command in ["a", "b", "c", "d", "e"] {
         script.commit(command);
@@ -39,35 +39,35 @@ fn five() -> (Script, Vec<Viewstamp>) {
 }
 
 #[test]
-fn a_member_gives_the_entries_of_a_gap_if_it_holds_the_end() {
-    let (mut script, log) = five();
+fn a_member_supplies_the_entries_of_a_gap_if_it_holds_the_gaps_end() {
+    let (mut script, log) = with_five_commands();
     let ops: Vec<u64> = log[2..4].iter().map(|viewstamp| viewstamp.op).collect();
     for by in [1, 2] {
-        let (previous, entries, serves) = given(&mut script, by, lost(3, 3, log[1], Some(log[3])));
+        let (previous, entries, serves) = answer_from(&mut script, by, lost(3, 3, log[1], Some(log[3])));
         assert_eq!((previous, &entries, serves), (log[1], &ops, by == 1));
     }
     // The requester has an entry from an older view where the logs differ, so the answer must start before it.
     let dropped = Viewstamp { view: 0, op: log[2].op };
-    let (previous, entries, _) = given(&mut script, 2, lost(3, 3, dropped, Some(log[3])));
+    let (previous, entries, _) = answer_from(&mut script, 2, lost(3, 3, dropped, Some(log[3])));
     assert_eq!((previous, entries.len()), (Viewstamp::default(), 4));
     let beyond = Viewstamp { view: log[3].view + 1, op: log[3].op };
-    assert!(given(&mut script, 2, lost(3, 3, log[1], Some(beyond))).1.is_empty(), "that log does not have it");
-    assert!(given(&mut script, 2, lost(3, 3, log[1], None)).1.is_empty());
+    assert!(answer_from(&mut script, 2, lost(3, 3, log[1], Some(beyond))).1.is_empty(), "that log does not have it");
+    assert!(answer_from(&mut script, 2, lost(3, 3, log[1], None)).1.is_empty());
 }
 
 #[test]
-fn a_primary_does_not_count_the_asker_in_its_majority() {
-    let (mut script, log) = five();
+fn a_primary_does_not_count_the_requester_in_its_majority() {
+    let (mut script, log) = with_five_commands();
     script.isolate(2);
     script.run(300);
     // Member 3 was heard from a moment ago under the same incarnation, but that was before it failed.
-    assert!(!given(&mut script, 1, lost(3, 3, log[1], None)).2);
-    assert!(given(&mut script, 1, lost(2, 2, log[1], None)).2, "without member 2 it has member 3");
+    assert!(!answer_from(&mut script, 1, lost(3, 3, log[1], None)).2);
+    assert!(answer_from(&mut script, 1, lost(2, 2, log[1], None)).2, "without member 2 it has member 3");
 }
 
 #[test]
-fn a_request_for_lost_entries_is_no_sign_of_life() {
-    let (mut script, log) = five();
+fn a_request_for_lost_entries_does_not_count_as_a_sign_of_life() {
+    let (mut script, log) = with_five_commands();
     script.kill(3);
     script.run(2_000);
     script.step(1, lost(3, 3, log[1], Some(log[3])));
@@ -80,7 +80,7 @@ fn a_request_for_lost_entries_is_no_sign_of_life() {
 
 #[test]
 fn damaged_entries_are_stored_again() {
-    let (mut script, log) = five();
+    let (mut script, log) = with_five_commands();
     let before = script.records(2).len();
     script.step(2, Input::Damaged { damage: Damage::Log { op: log[2].op } });
     let Some(Record::Repair { entries }) = script.records(2).get(before) else { panic!("nothing was stored") };

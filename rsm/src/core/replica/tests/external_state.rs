@@ -44,7 +44,7 @@ fn nothing_is_stored_or_released_until_the_state_is_durable() {
 }
 
 #[test]
-fn a_member_whose_state_is_ahead_of_its_log_is_not_taken_for_diverged() {
+fn a_member_whose_state_is_ahead_of_its_log_is_not_treated_as_diverged() {
     let mut script = external();
     script.kill(3);
     commit_blocks(&mut script, 2);

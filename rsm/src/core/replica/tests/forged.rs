@@ -13,7 +13,7 @@ const SEEDS: u64 = 500;
 const FORGED_PER_SEED: usize = 150;
 
 /// Three serving members, and the messages they exchanged while one was down and was replaced.
-fn life(seed: u64) -> (Script, Vec<Message>) {
+fn record_traffic(seed: u64) -> (Script, Vec<Message>) {
     let kinds = [Kind::Replica, Kind::Replica, if seed.is_multiple_of(4) { Kind::Witness } else { Kind::Replica }];
     let mut script = Script::of(&kinds, None);
     script.settings.snapshot_every_bytes = 300;
@@ -31,9 +31,9 @@ fn life(seed: u64) -> (Script, Vec<Message>) {
     (script, heard.into_iter().map(|(_, _, message)| message).collect())
 }
 
-struct Dice(Pcg64Mcg);
+struct Random(Pcg64Mcg);
 
-impl Dice {
+impl Random {
     fn below(&mut self, end: usize) -> usize {
         (self.0.next_u64() % end as u64) as usize
     }
@@ -44,7 +44,7 @@ impl Dice {
 }
 
 /// The same message with some bytes changed, if it still decodes.
-fn forge(message: &Message, dice: &mut Dice) -> Option<Message> {
+fn forge(message: &Message, dice: &mut Random) -> Option<Message> {
     let mut bytes = postcard::to_vec(message).expect("it was sent");
     for _ in 0..1 + dice.below(3) {
         let at = dice.below(bytes.len());
@@ -58,8 +58,8 @@ fn forge(message: &Message, dice: &mut Dice) -> Option<Message> {
 }
 
 fn try_seed(seed: u64) -> usize {
-    let dice = &mut Dice(Pcg64Mcg::seed_from_u64(seed));
-    let (mut script, heard) = life(seed);
+    let dice = &mut Random(Pcg64Mcg::seed_from_u64(seed));
+    let (mut script, heard) = record_traffic(seed);
     let mut taken = 0;
     for _ in 0..FORGED_PER_SEED {
         let Some(message) = forge(&heard[dice.below(heard.len())], dice) else { continue };

@@ -4,11 +4,11 @@ use super::script::Script;
 use crate::{Input, Kind, Record};
 
 /// Logs of 1 MiB, and a snapshot for every 100 KiB.
-fn small() -> Script {
-    small_of([Kind::Replica; 3])
+fn small_cluster() -> Script {
+    small_cluster_of([Kind::Replica; 3])
 }
 
-fn small_of(kinds: [Kind; 3]) -> Script {
+fn small_cluster_of(kinds: [Kind; 3]) -> Script {
     let mut script = Script::of(&kinds, None);
     script.settings.snapshot_every_bytes = 100 << 10;
     script.settings.log_capacity_bytes = 1 << 20;
@@ -20,7 +20,7 @@ fn block() -> String {
 }
 
 /// Sends commands to the primary for this long, whether or not they are accepted.
-fn press(script: &mut Script, ms: u64) {
+fn submit_for(script: &mut Script, ms: u64) {
     for _ in 0..ms / 50 {
         if let Some(primary) = script.primary() {
             script.submit(primary, &block());
@@ -30,7 +30,7 @@ fn press(script: &mut Script, ms: u64) {
 }
 
 /// Sends urgent commands, which are accepted even when client commands are rejected.
-fn press_urgently(script: &mut Script) {
+fn submit_urgent(script: &mut Script) {
     for tag in 1_000_000..1_000_200 {
         let Some(primary) = script.primary() else { break };
         script.step(primary, Input::Submit { tag, command: vec![0; 1 << 10], urgent: true });
@@ -40,9 +40,9 @@ fn press_urgently(script: &mut Script) {
 
 #[test]
 fn a_primary_without_room_for_a_snapshot_hands_over() {
-    let mut script = small();
+    let mut script = small_cluster();
     script.fill_disk(1, true);
-    press(&mut script, 15_000);
+    submit_for(&mut script, 15_000);
     let primary = script.primary().expect("a member serves");
     assert_ne!(primary, 1);
     script.commit("y");
@@ -51,11 +51,11 @@ fn a_primary_without_room_for_a_snapshot_hands_over() {
 
 #[test]
 fn a_backup_without_room_for_a_snapshot_keeps_its_state() {
-    let mut script = small();
+    let mut script = small_cluster();
     script.commit("a");
     script.converge();
     script.isolate(3);
-    press(&mut script, 3000);
+    submit_for(&mut script, 3000);
     script.fill_disk(3, true);
     script.heal();
     script.run(15_000);
@@ -68,15 +68,15 @@ fn a_backup_without_room_for_a_snapshot_keeps_its_state() {
 }
 
 #[test]
-fn a_witness_drops_its_log_when_there_is_room_for_its_mark() {
-    let mut script = small_of([Kind::Replica, Kind::Replica, Kind::Witness]);
+fn a_witness_drops_its_log_when_there_is_room_for_its_marker() {
+    let mut script = small_cluster_of([Kind::Replica, Kind::Replica, Kind::Witness]);
     script.fill_disk(3, true);
     let has_room = |script: &Script| {
         let status = script.members[&3].status();
         status.log_bytes + block().len() < status.log_capacity_bytes / 8 * 7
     };
     while has_room(&script) {
-        press(&mut script, 50);
+        submit_for(&mut script, 50);
     }
     script.run(12_000); // it tries to drop its whole log
     script.fill_disk(3, false);
@@ -88,16 +88,16 @@ fn a_witness_drops_its_log_when_there_is_room_for_its_mark() {
 
 #[test]
 fn full_logs_have_room_for_a_barrier_after_a_restart() {
-    let mut script = small();
+    let mut script = small_cluster();
     let fill = |script: &mut Script, is_full| (1..=3).for_each(|id| script.fill_disk(id, is_full));
     // The members take a snapshot while the log is more than half full, so they keep no entries for others.
     fill(&mut script, true);
-    press(&mut script, 2000);
+    submit_for(&mut script, 2000);
     fill(&mut script, false);
     script.run(12_000);
     fill(&mut script, true);
-    press(&mut script, 3000);
-    press_urgently(&mut script);
+    submit_for(&mut script, 3000);
+    submit_urgent(&mut script);
     for replica in script.members.values() {
         let status = replica.status();
         assert!(

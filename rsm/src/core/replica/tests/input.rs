@@ -14,7 +14,7 @@ fn a_command_over_the_limit_is_refused() {
 }
 
 #[test]
-fn a_backup_names_the_primary() {
+fn a_backup_rejects_a_command_with_the_primarys_address() {
     let mut script = Script::serving(3, None);
     let tag = script.submit(2, "x");
     assert_eq!(script.answers[&tag], Err(Rejection::NotPrimary { hint: Some("m1".into()) }));

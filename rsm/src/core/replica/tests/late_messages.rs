@@ -110,7 +110,7 @@ fn s15_two_restarted_backups_do_not_replace_a_healthy_primary() {
 }
 
 #[test]
-fn s15_a_primary_that_cannot_start_its_view_names_the_member_with_the_best_log() {
+fn s15_a_primary_that_cannot_start_its_view_nominates_the_member_with_the_best_log() {
     let mut script = Script::serving(3, None);
     script.isolate(2);
     script.commit("2 has not got it");
@@ -140,7 +140,7 @@ fn s4_a_new_primary_that_is_far_behind_installs_a_snapshot_first() {
 }
 
 #[test]
-fn a_member_that_acknowledges_nothing_gets_only_its_window() {
+fn a_member_that_acknowledges_nothing_is_sent_only_one_window_of_entries() {
     let mut script = Script::serving(3, None);
     script.lose(|from, to, message| from == 3 && to == 1 && matches!(message, Message::Ack { .. }));
     script.heard = Some(Vec::new());

@@ -13,7 +13,7 @@ fn decided_by_the_removed_member() -> Script {
     let mut script = Script::serving(4, None);
     script.commit("x");
     script.lose(|_, to, message| to == 1 && matches!(message, Message::Paxos(paxos::Message::Accepted { .. })));
-    script.change(1, Change::Remove { member: MemberId(4) });
+    script.request_change(1, Change::Remove { member: MemberId(4) });
     script.run(100); // it waits for heartbeats
     script.kill(1);
     script.heal();
@@ -89,7 +89,7 @@ fn s12_a_leaving_member_that_reaches_no_other_stops_and_reports_that_its_store_i
 fn s12_a_member_that_was_removed_while_it_was_down_stops() {
     let mut script = Script::serving(4, None);
     script.isolate(4);
-    script.make(Change::Remove { member: MemberId(4) }).expect("it is removed");
+    script.change_and_wait(Change::Remove { member: MemberId(4) }).expect("it is removed");
     script.propose(1, 2);
     script.run_until("member 2 serves", |script| script.primary() == Some(2));
     script.kill(1);

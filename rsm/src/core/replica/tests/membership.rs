@@ -35,7 +35,7 @@ fn s12_an_added_member_is_a_learner_until_it_has_caught_up() {
     let mut script = Script::serving(3, None);
     script.commit("before");
     script.format(4, Kind::Replica);
-    let number = script.make(add(4)).expect("it is added");
+    let number = script.change_and_wait(add(4)).expect("it is added");
     let view = script.view(1);
     assert_eq!((view.number, slot_state(&script, 4)), (number, Some(SlotState::Learner)));
     assert_eq!((view.majority(), view.voters().count()), (2, 3), "it counts for nothing");
@@ -48,10 +48,10 @@ fn s12_an_added_member_is_a_learner_until_it_has_caught_up() {
 }
 
 #[test]
-fn s12_a_learner_with_another_state_does_not_outvote_the_only_voter() {
+fn s12_a_diverged_learner_does_not_outvote_the_only_voter() {
     let mut script = Script::serving(1, None);
     script.format(2, Kind::Replica);
-    script.make(add(2)).expect("it is added");
+    script.change_and_wait(add(2)).expect("it is added");
     script.run_until("the new view serves", |script| script.primary().is_some());
     script.commit("before");
 
@@ -72,7 +72,7 @@ fn s12_a_store_that_was_not_added_is_refused() {
     script.run(1000);
     let line = script.members[&4].status().waits_for.expect("it waits");
     assert!(line.contains("no member 4; add it first"), "{line}");
-    script.make(add(4)).expect("it is added");
+    script.change_and_wait(add(4)).expect("it is added");
     script.run_until("it counts", |script| slot_state(script, 4) == Some(SlotState::InSync));
 }
 
@@ -81,21 +81,21 @@ fn s12_a_cluster_grows_to_five_members_and_shrinks_to_one() {
     let mut script = Script::serving(1, None);
     let mut expected = Vec::new();
     for id in 2..=5 {
-        script.grow(id, Kind::Replica);
+        script.add_voter(id, Kind::Replica);
         expected.push(format!("with {id}"));
         script.commit(&format!("with {id}"));
     }
     assert_eq!(script.view(1).majority(), 3);
     script.converge();
     for id in (2..=5).rev() {
-        script.make(remove(id)).expect("it is removed");
+        script.change_and_wait(remove(id)).expect("it is removed");
         script.run_until("the others serve", |script| script.primary() == Some(1));
         expected.push(format!("without {id}"));
         script.commit(&format!("without {id}"));
         script.run_until("it stops", |script| script.faults.contains_key(&id));
     }
     assert_eq!(script.journal(1), expected);
-    assert!(refusal(script.make(remove(1))).contains("not a majority"), "the last member stays");
+    assert!(refusal(script.change_and_wait(remove(1))).contains("not a majority"), "the last member stays");
 }
 
 #[test]
@@ -103,14 +103,14 @@ fn s12_adding_a_member_while_another_is_down_does_not_stop_the_service() {
     let mut script = Script::serving(3, None);
     script.kill(3);
     script.format(4, Kind::Replica);
-    script.make(add(4)).expect("it is added");
+    script.change_and_wait(add(4)).expect("it is added");
     script.run(3000);
     script.commit("the spare has not come");
     assert_eq!(slot_state(&script, 4), Some(SlotState::Learner));
     script.start(4);
     script.run_until("it counts", |script| slot_state(script, 4) == Some(SlotState::InSync));
     script.commit("three of four are up");
-    script.make(remove(3)).expect("the dead one is removed");
+    script.change_and_wait(remove(3)).expect("the dead one is removed");
     script.run_until("the others serve", |script| script.primary().is_some());
     assert_eq!(script.view(1).majority(), 2);
     script.commit("three of three");
@@ -118,7 +118,7 @@ fn s12_adding_a_member_while_another_is_down_does_not_stop_the_service() {
 
 /// An entry is committed on members 1, 2 and 3 of five. Members 4 and 5 do not have it, but hear
 /// from the primary.
-fn three_of_five_hold_an_entry() -> Script {
+fn with_entry_on_three_of_five() -> Script {
     let mut script = Script::serving(5, None);
     script.lose(|_, to, message| to >= 4 && matches!(message, Message::Append { .. }));
     script.commit("e");
@@ -126,7 +126,7 @@ fn three_of_five_hold_an_entry() -> Script {
 }
 
 /// Only members 4 and 5 are left. Returns whether the entry is lost.
-fn e_is_lost(mut script: Script) -> bool {
+fn is_entry_lost(mut script: Script) -> bool {
     script.heal();
     script.kill(1);
     script.run(3000);
@@ -136,30 +136,30 @@ fn e_is_lost(mut script: Script) -> bool {
 
 #[test]
 fn s12_the_number_of_voters_changes_only_after_a_view_that_has_started() {
-    let mut script = three_of_five_hold_an_entry();
+    let mut script = with_entry_on_three_of_five();
     script.lose(|_, to, message| {
         to >= 4 && matches!(message, Message::Append { .. }) || matches!(message, Message::Report { .. })
     });
-    script.make(remove(2)).expect("n becomes four");
+    script.change_and_wait(remove(2)).expect("n becomes four");
     script.run(100);
     assert_eq!(script.primary(), None, "the view cannot start, because no report arrives");
-    let tag = script.change(1, remove(3));
+    let tag = script.request_change(1, remove(3));
     script.run(100);
     assert_eq!(script.changes[&tag], Err(ChangeError::ViewChanging));
-    assert!(!e_is_lost(script));
+    assert!(!is_entry_lost(script));
 }
 
 #[test]
 fn s12_a_view_removes_at_most_one_member() {
-    let mut script = three_of_five_hold_an_entry();
-    script.make(remove(2)).expect("n shrinks");
-    assert!(!e_is_lost(script));
+    let mut script = with_entry_on_three_of_five();
+    script.change_and_wait(remove(2)).expect("n shrinks");
+    assert!(!is_entry_lost(script));
 }
 
 fn learner_commits(mutant: Option<Mutant>) -> bool {
     let mut script = Script::serving(3, mutant);
     script.format(4, Kind::Replica);
-    script.make(add(4)).expect("it is added");
+    script.change_and_wait(add(4)).expect("it is added");
     script.lose(|from, _, message| from == 4 && matches!(message, Message::Ack { .. }));
     script.start(4);
     script.run_until("its store is listed", |script| script.view(1).lists(MemberId(4), Incarnation(4)));
@@ -185,7 +185,7 @@ fn s12_a_learners_acknowledgement_does_not_commit() {
 fn s12_a_failed_learner_does_not_stop_the_service() {
     let mut script = Script::serving(3, None);
     script.format(4, Kind::Replica);
-    script.make(add(4)).expect("it is added");
+    script.change_and_wait(add(4)).expect("it is added");
     script.hold_disk(4, true); // nothing becomes durable there
     script.start(4);
     script.run(1000);
@@ -200,7 +200,7 @@ fn s12_a_failed_learner_does_not_stop_the_service() {
     script.run_until("the others serve", |script| script.primary().is_some());
     script.run(500);
     if slot_state(&script, 4) == Some(SlotState::Learner) {
-        script.make(remove(4)).expect("it is removed");
+        script.change_and_wait(remove(4)).expect("it is removed");
         assert_eq!(script.view(1).majority(), 2);
     }
     script.run_until("the others serve", |script| script.primary().is_some());
@@ -208,10 +208,10 @@ fn s12_a_failed_learner_does_not_stop_the_service() {
 }
 
 #[test]
-fn s12_a_learner_does_not_count_in_a_fail_over() {
+fn s12_a_learner_does_not_count_in_a_failover() {
     let mut script = Script::serving(3, None);
     script.format(4, Kind::Replica);
-    script.make(add(4)).expect("it is added");
+    script.change_and_wait(add(4)).expect("it is added");
     script.start(4);
     script.run_until("its store is listed", |script| script.view(1).lists(MemberId(4), Incarnation(4)));
     script.kill(1);
@@ -230,7 +230,7 @@ fn s12_a_learner_does_not_count_in_a_fail_over() {
 fn s12_a_removed_member_stops_when_it_is_started_again() {
     let mut script = Script::serving(3, None);
     script.kill(3);
-    script.make(remove(3)).expect("it is removed");
+    script.change_and_wait(remove(3)).expect("it is removed");
     script.run_until("the others serve", |script| script.primary().is_some());
     let number = script.view(1).number;
     for _ in 0..2 {
@@ -248,14 +248,14 @@ fn s12_a_removed_member_stops_when_it_is_started_again() {
 fn s12_a_removed_learner_learns_of_its_removal() {
     let mut script = Script::serving(3, None);
     script.format(4, Kind::Replica);
-    script.make(add(4)).expect("it is added");
+    script.change_and_wait(add(4)).expect("it is added");
     script.hold_disk(4, true);
     script.start(4);
     script.run_until("its store is listed", |script| script.view(1).lists(MemberId(4), Incarnation(4)));
     script.hold_disk(4, false);
     script.deliver();
     script.isolate(4);
-    script.make(remove(4)).expect("it is removed");
+    script.change_and_wait(remove(4)).expect("it is removed");
     script.run(1000);
     script.heal();
     script.run_until("it stops", |script| script.faults.contains_key(&4));
@@ -266,7 +266,7 @@ fn s12_a_removed_learner_learns_of_its_removal() {
 fn s12_late_messages_of_a_removed_member_are_ignored() {
     let mut script = Script::serving(3, None);
     script.kill(3);
-    script.make(remove(3)).expect("it is removed");
+    script.change_and_wait(remove(3)).expect("it is removed");
     script.run_until("the others serve", |script| script.primary().is_some());
     script.isolate(2);
     script.submit(1, "x");
@@ -295,11 +295,13 @@ fn s12_late_messages_of_a_removed_member_are_ignored() {
 fn s12_a_primary_hands_over_before_it_is_removed() {
     let mut script = Script::serving(3, None);
     script.commit("x");
-    let Err(ChangeError::NotPrimary { hint: Some(hint) }) = script.make(remove(1)) else { panic!("it hands over") };
+    let Err(ChangeError::NotPrimary { hint: Some(hint) }) = script.change_and_wait(remove(1)) else {
+        panic!("it hands over")
+    };
     script.run_until("another serves", |script| script.primary().is_some_and(|id| id != 1));
     let primary = script.primary().expect("another serves");
     assert_eq!(hint, format!("m{primary}"));
-    script.make(remove(1)).expect("it is removed");
+    script.change_and_wait(remove(1)).expect("it is removed");
     script.run_until("it stops", |script| script.faults.contains_key(&1));
     script.run_until("the others serve", |script| script.primary().is_some());
     script.commit("y");
@@ -310,23 +312,23 @@ fn s12_a_primary_hands_over_before_it_is_removed() {
 #[test]
 fn s12_a_change_that_would_stop_the_service_is_refused() {
     let mut script = Script::serving(5, None);
-    assert!(refusal(script.make(add(3))).contains("already has a member 3"));
-    assert!(refusal(script.make(remove(9))).contains("no member 9"));
-    assert!(refusal(script.make(replace(9))).contains("no member 9"));
+    assert!(refusal(script.change_and_wait(add(3))).contains("already has a member 3"));
+    assert!(refusal(script.change_and_wait(remove(9))).contains("no member 9"));
+    assert!(refusal(script.change_and_wait(replace(9))).contains("no member 9"));
     let same_address = Change::Add { member: MemberId(6), address: "m2".into(), kind: Kind::Replica };
-    assert!(refusal(script.make(same_address)).contains("member 2 already has the address m2"));
+    assert!(refusal(script.change_and_wait(same_address)).contains("member 2 already has the address m2"));
     let nowhere = Change::Add { member: MemberId(6), address: String::new(), kind: Kind::Replica };
-    assert!(refusal(script.make(nowhere)).contains("an address must be"));
-    let tag = script.change(2, add(6));
+    assert!(refusal(script.change_and_wait(nowhere)).contains("an address must be"));
+    let tag = script.request_change(2, add(6));
     assert_eq!(script.changes[&tag], Err(ChangeError::NotPrimary { hint: Some("m1".into()) }));
     script.kill(4);
     script.kill(5);
     script.run(1000);
-    assert!(refusal(script.make(remove(2))).contains("2 of 4 members would be up"));
-    assert!(refusal(script.make(replace(2))).contains("2 of 5 members would be up"));
-    assert!(refusal(script.make(remove(1))).contains("2 of 4 members would be up"));
+    assert!(refusal(script.change_and_wait(remove(2))).contains("2 of 4 members would be up"));
+    assert!(refusal(script.change_and_wait(replace(2))).contains("2 of 5 members would be up"));
+    assert!(refusal(script.change_and_wait(remove(1))).contains("2 of 4 members would be up"));
     assert_eq!(script.view(1).number, 1, "nothing has happened");
-    script.make(remove(5)).expect("a dead one may go");
+    script.change_and_wait(remove(5)).expect("a dead one may go");
 }
 
 #[test]
@@ -339,7 +341,7 @@ fn s12_a_member_that_was_down_before_the_view_does_not_count_for_a_removal() {
     script.run_until("it is in sync", |script| script.primary() == Some(1) && script.members[&2].commit().op > 0);
     script.step(1, Input::HandOver { to: Some(MemberId(2)) });
     script.run_until("it serves", |script| script.primary() == Some(2));
-    assert!(refusal(script.make(remove(1))).contains("1 of 2 members would be up"));
+    assert!(refusal(script.change_and_wait(remove(1))).contains("1 of 2 members would be up"));
     script.commit("members 1 and 2 go on");
 }
 
@@ -348,21 +350,21 @@ fn s12_a_member_that_has_just_failed_does_not_count_for_a_removal() {
     let mut script = Script::serving(3, None);
     script.commit("all three are heard");
     script.lose_store(3);
-    assert!(refusal(script.make(remove(2))).contains("1 of 2 members would be up"));
+    assert!(refusal(script.change_and_wait(remove(2))).contains("1 of 2 members would be up"));
     script.start(3);
     script.run_until("its new store is in sync", |script| {
         script.primary().is_some() && script.view(1).is_in_sync(MemberId(3), Incarnation(103))
     });
-    script.make(remove(2)).expect("now it may go");
+    script.change_and_wait(remove(2)).expect("now it may go");
     script.commit("members 1 and 3 go on");
 }
 
 #[test]
-fn s12_one_change_at_a_time() {
+fn s12_only_one_change_can_be_pending_at_a_time() {
     let mut script = Script::serving(3, None);
     script.hold_disk(1, true); // its promise is not durable, so the proposal is not sent
-    let first = script.change(1, add(4));
-    let second = script.change(1, add(5));
+    let first = script.request_change(1, add(4));
+    let second = script.request_change(1, add(5));
     assert!(refusal(script.changes[&second].clone()).contains("another change"));
     script.hold_disk(1, false);
     script.run_until("the first is made", |script| script.changes.contains_key(&first));
@@ -370,32 +372,32 @@ fn s12_one_change_at_a_time() {
 }
 
 #[test]
-fn s12_a_change_during_a_fail_over_is_refused() {
+fn s12_a_change_during_a_failover_is_refused() {
     let mut script = Script::serving(3, None);
     script.kill(1);
-    let backup = script.change(2, add(4));
+    let backup = script.request_change(2, add(4));
     assert_matches!(script.changes[&backup], Err(ChangeError::NotPrimary { .. }));
     script.lose(|_, _, message| matches!(message, Message::Ack { .. }));
     script.run_until("there is a new primary", |script| script.members[&2].status().is_primary);
-    let tag = script.change(2, add(4));
+    let tag = script.request_change(2, add(4));
     assert_eq!(script.changes[&tag], Err(ChangeError::ViewChanging), "its barrier is not committed");
     script.heal();
     script.run_until("it serves", |script| script.primary().is_some());
     assert!(script.view(2).slot(MemberId(4)).is_none());
-    script.make(add(4)).expect("now it can be");
+    script.change_and_wait(add(4)).expect("now it can be");
 }
 
 #[test]
 fn s12_a_change_of_a_disconnected_primary_is_made_at_most_once() {
     let mut script = Script::serving(3, None);
     script.isolate(1);
-    let tag = script.change(1, add(4));
+    let tag = script.request_change(1, add(4));
     script.run_until("the primary gives up", |script| script.changes.contains_key(&tag));
     assert_eq!(script.changes[&tag], Err(ChangeError::Unknown));
     script.run_until("the others serve", |script| script.primary().is_some_and(|id| id != 1));
     script.heal();
     script.converge();
-    match script.make(add(4)) {
+    match script.change_and_wait(add(4)) {
         Ok(_) => {}
         Err(ChangeError::Refused(reason)) => assert!(reason.contains("already has a member 4"), "{reason}"),
         other => panic!("{other:?}"),
@@ -410,7 +412,7 @@ fn s12_a_change_that_has_votes_is_made_by_the_next_proposer() {
     script.lose(|_, _, message| {
         matches!(message, Message::Paxos(paxos::Message::Accepted { .. } | paxos::Message::Decided { .. }))
     });
-    script.change(1, add(4));
+    script.request_change(1, add(4));
     script.run(50);
     script.kill(1);
     script.heal();
@@ -423,12 +425,12 @@ fn s12_a_change_that_has_votes_is_made_by_the_next_proposer() {
 fn s12_an_empty_store_takes_the_place_of_a_replaced_one() {
     let mut script = Script::serving(3, None);
     script.commit("x");
-    script.make(replace(3)).expect("its slot is free");
+    script.change_and_wait(replace(3)).expect("its slot is free");
     assert_eq!(slot_state(&script, 3), Some(SlotState::Syncing));
     script.run_until("the old store stops", |script| script.faults.contains_key(&3));
     assert!(script.faults[&3].contains("it was replaced"), "{:?}", script.faults);
     script.run_until("the others serve", |script| script.primary().is_some());
-    assert!(refusal(script.make(replace(2))).contains("majority"), "one after the other");
+    assert!(refusal(script.change_and_wait(replace(2))).contains("majority"), "one after the other");
     script.lose_store(3);
     script.start(3);
     script.run_until("it is in sync", |script| {
@@ -442,8 +444,8 @@ fn s12_an_empty_store_takes_the_place_of_a_replaced_one() {
 fn s12_a_member_that_missed_all_changes_catches_up() {
     let mut script = Script::serving(3, None);
     script.kill(3);
-    script.grow(4, Kind::Replica);
-    script.make(remove(2)).expect("it is removed");
+    script.add_voter(4, Kind::Replica);
+    script.change_and_wait(remove(2)).expect("it is removed");
     script.run_until("the others serve", |script| script.primary().is_some());
     script.commit("x");
     script.start(3);
@@ -453,11 +455,11 @@ fn s12_a_member_that_missed_all_changes_catches_up() {
 }
 
 #[test]
-fn s7_a_new_incarnation_learns_the_present_primary_from_a_backup() {
+fn s7_a_new_incarnation_learns_the_current_primary_from_a_backup() {
     let mut script = Script::serving(3, None);
     script.commit("a");
     script.kill(3);
-    script.grow(4, Kind::Replica);
+    script.add_voter(4, Kind::Replica);
     script.step(1, Input::HandOver { to: Some(MemberId(4)) });
     script.run_until("the new member serves", |script| script.primary() == Some(4));
     script.lose_memory(3);

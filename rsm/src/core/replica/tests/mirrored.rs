@@ -58,7 +58,7 @@ fn s14_a_view_starts_although_a_reported_log_was_restored_shorter() {
     script.run(100);
     let waits_for = script.members[&2].status().waits_for;
     assert_eq!(waits_for.as_deref(), Some("fetching missing entries from member 3"));
-    script.lose_after(3, committed);
+    script.crash_host_with_mirror_at(3, committed);
     script.heal();
     script.start(3);
     script.run_until("the view starts", |script| script.primary() == Some(2));
@@ -78,7 +78,7 @@ fn s14_a_restored_member_gets_missing_entries_again() {
     mirror(&mut script, 3, last);
     script.run_until("member 2 serves", |script| script.primary() == Some(2));
     script.run(300);
-    script.lose_after(3, before.op);
+    script.crash_host_with_mirror_at(3, before.op);
     script.start(3);
     script.run(1000);
     assert_eq!(script.members[&3].log_viewstamps(), script.members[&2].log_viewstamps());

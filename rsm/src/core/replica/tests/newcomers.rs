@@ -26,7 +26,7 @@ fn ready_and_not_promoted() -> Script {
 }
 
 #[test]
-fn s7_a_restarted_primary_counts_in_a_syncing_member_that_has_caught_up() {
+fn s7_a_restarted_primary_promotes_a_syncing_member_that_has_caught_up() {
     let mut script = ready_and_not_promoted();
     script.kill(1);
     script.lose_store(2);
@@ -50,7 +50,7 @@ fn s7_a_syncing_member_is_still_ready_after_a_restart() {
 }
 
 #[test]
-fn s7_a_primary_that_gave_up_waits_for_a_syncing_member_that_is_needed() {
+fn s7_a_primary_that_stepped_down_waits_for_a_syncing_member_that_is_needed() {
     let mut script = ready_and_not_promoted();
     script.lose_store(2);
     script.isolate(3);

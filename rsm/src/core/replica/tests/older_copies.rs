@@ -111,7 +111,7 @@ fn a_lost_tail_with_view_changes_is_reported() {
 }
 
 #[test]
-fn only_a_view_that_contradicts_the_own_one_is_reported_as_a_loss() {
+fn only_a_view_that_contradicts_the_members_own_is_reported_as_a_loss() {
     for (step, is_forked) in [(0, false), (0, true), (1, false), (1, true)] {
         let mut script = Script::serving(3, None);
         let mut value = script.view(3);

@@ -88,7 +88,7 @@ fn a_single_pause_of_any_member_does_not_slow_a_later_failover() {
 }
 
 #[test]
-fn the_late_messages_of_two_replaced_primaries_protect_the_third() {
+fn late_messages_from_two_replaced_primaries_keep_the_third_from_being_replaced() {
     let mut script = Script::serving(3, None);
     for primary in 1..=3 {
         assert_eq!(script.primary(), Some(primary));
@@ -119,7 +119,7 @@ fn a_silence_that_no_election_timeout_would_cover_does_not_raise_it() {
 }
 
 #[test]
-fn restarts_and_hand_overs_do_not_raise_the_election_timeout() {
+fn restarts_and_handovers_do_not_raise_the_election_timeout() {
     let mut script = Script::serving(3, None);
     for restarted in [3, 2, 1] {
         script.kill(restarted);
@@ -146,7 +146,7 @@ fn a_removal_waits_for_a_needed_member_that_pauses_and_is_refused_if_that_member
         pause_twice(&mut script, &[2], 800);
         script.pause(2);
         script.run(500);
-        let tag = script.change(1, Change::Remove { member: MemberId(3) });
+        let tag = script.request_change(1, Change::Remove { member: MemberId(3) });
         script.run(further_ms);
         script.resume(2);
         script.run_until("the change is answered", |script| script.changes.contains_key(&tag));
@@ -155,7 +155,7 @@ fn a_removal_waits_for_a_needed_member_that_pauses_and_is_refused_if_that_member
 }
 
 #[test]
-fn with_the_longest_election_timeout_a_silent_primary_is_replaced_after_two_seconds_and_a_dead_one_at_once() {
+fn at_the_max_election_timeout_a_silent_primary_is_replaced_after_2_s_and_a_dead_one_at_once() {
     for (is_reported, limit_ms) in [(false, 2_200), (true, 120)] {
         let mut script = Script::serving(3, None);
         pause_twice(&mut script, &[1, 2, 3], 1_900);
@@ -169,7 +169,7 @@ fn with_the_longest_election_timeout_a_silent_primary_is_replaced_after_two_seco
 }
 
 #[test]
-fn with_the_longest_election_timeout_a_primary_that_hears_no_backup_is_replaced_within_four_seconds() {
+fn at_the_max_election_timeout_a_primary_that_hears_no_backup_is_replaced_within_4_s() {
     let mut script = Script::serving(3, None);
     pause_twice(&mut script, &[1, 2, 3], 1_900);
     script.cut_one_way(2, 1);

@@ -5,13 +5,13 @@ use super::script::Script;
 use crate::{Input, MemberId, Message};
 
 /// Whether two members have entered different views with the same number.
-fn parted(script: &Script, one: u64, other: u64) -> bool {
+fn views_diverged(script: &Script, one: u64, other: u64) -> bool {
     let one = script.view(one);
     let other = script.view(other);
     one.number == other.number && one != other
 }
 
-fn only_13_may_talk(script: &mut Script) {
+fn connect_only_1_and_3(script: &mut Script) {
     script.heal();
     script.cut_link(1, 2);
     script.cut_link(2, 3);
@@ -24,16 +24,16 @@ fn s1_members_do_not_vote_again_in_a_finished_instance() {
     script.isolate(3);
     script.step(1, Input::HandOver { to: Some(MemberId(2)) });
     script.run_until("member 2 serves in view 2", |script| script.primary() == Some(2));
-    only_13_may_talk(&mut script);
+    connect_only_1_and_3(&mut script);
     // Member 3 does not hear of any decision until its own proposal has finished.
     script.lose(|_, to, message| to == 3 && matches!(message, Message::Paxos(paxos::Message::Decided { .. })));
     script.propose(3, 3);
     script.deliver();
-    assert!(!parted(&script, 1, 3));
+    assert!(!views_diverged(&script, 1, 3));
 }
 
 /// Members 1 and 2 decide view 2, but only 1 learns the result. With `in_memory`, member 2's vote is not durable.
-fn decided_in_secret(in_memory: bool) -> Script {
+fn decision_known_only_to_1(in_memory: bool) -> Script {
     let mut script = Script::serving(3, None);
     script.isolate(3);
     script.lose(|_, to, message| to != 1 && matches!(message, Message::Paxos(paxos::Message::Decided { .. })));
@@ -44,28 +44,28 @@ fn decided_in_secret(in_memory: bool) -> Script {
 }
 
 /// Then member 3 proposes another view 2 to member 2. Returns whether that view is decided, too.
-fn another_is_decided(mut script: Script) -> bool {
+fn conflicting_view_is_decided(mut script: Script) -> bool {
     script.heal();
     script.isolate(1);
     script.propose(3, 3);
     script.deliver();
-    parted(&script, 1, 3)
+    views_diverged(&script, 1, 3)
 }
 
 #[test]
 fn s11_an_earlier_vote_is_proposed_again() {
-    let script = decided_in_secret(false);
+    let script = decision_known_only_to_1(false);
     assert_eq!(script.view(1).number, 2);
-    assert!(!another_is_decided(script));
+    assert!(!conflicting_view_is_decided(script));
 }
 
 /// Member 2 votes for view 2 and fails before the vote is durable. Then it votes for another view.
 #[test]
 fn s11_a_vote_is_durable_before_it_is_sent() {
-    let mut script = decided_in_secret(true);
+    let mut script = decision_known_only_to_1(true);
     script.kill(2);
     script.start(2);
-    assert!(!another_is_decided(script));
+    assert!(!conflicting_view_is_decided(script));
 }
 
 #[test]

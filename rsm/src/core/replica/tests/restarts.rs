@@ -145,7 +145,7 @@ fn a_member_with_a_damaged_log_gets_no_answer_until_the_skipped_entries_are_read
 }
 
 #[test]
-fn skipped_entries_count_only_from_the_last_gap_on_and_the_snapshot_replaces_the_rest() {
+fn only_skipped_entries_after_the_last_gap_are_used_and_the_snapshot_replaces_the_rest() {
     let needed_op = 9;
     for damaged_op in 1..=11 {
         let (mut script, _) = with_lagging_member();

@@ -292,7 +292,7 @@ impl Script {
     }
 
     /// Asks a member for a change. The answer appears under the returned tag.
-    pub(super) fn change(&mut self, id: u64, change: Change) -> Tag {
+    pub(super) fn request_change(&mut self, id: u64, change: Change) -> Tag {
         self.next_tag += 1;
         let tag = self.next_tag;
         self.step(id, Input::Change { tag, change });
@@ -300,18 +300,18 @@ impl Script {
     }
 
     /// Asks the primary for a change and waits for the answer.
-    pub(super) fn make(&mut self, change: Change) -> Result<u64, ChangeError> {
+    pub(super) fn change_and_wait(&mut self, change: Change) -> Result<u64, ChangeError> {
         let primary = self.primary().expect("a member serves");
-        let tag = self.change(primary, change);
+        let tag = self.request_change(primary, change);
         self.run_until("the change is answered", |script| script.changes.contains_key(&tag));
         self.changes[&tag].clone()
     }
 
     /// Adds a member, starts it, and waits until it counts.
-    pub(super) fn grow(&mut self, id: u64, kind: Kind) {
+    pub(super) fn add_voter(&mut self, id: u64, kind: Kind) {
         self.format(id, kind);
         let change = Change::Add { member: MemberId(id), address: format!("m{id}"), kind };
-        self.make(change).expect("it is added");
+        self.change_and_wait(change).expect("it is added");
         self.start(id);
         self.run_until("the new member counts", |script| {
             script
@@ -356,7 +356,7 @@ impl Script {
     }
 
     /// The member's host crashes, and its mirror has the log up to this op.
-    pub(super) fn lose_after(&mut self, id: u64, op: u64) {
+    pub(super) fn crash_host_with_mirror_at(&mut self, id: u64, op: u64) {
         self.kill(id);
         let medium = self.media.get_mut(&id).expect("a member of the script");
         medium.records.push(Record::TruncateAfter { op });

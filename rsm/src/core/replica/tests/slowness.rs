@@ -1,7 +1,7 @@
 //! A cluster with slow disks or links elects a primary, keeps it, and catches up.
 
 use super::script::Script;
-use crate::core::replica::pace::Setback;
+use crate::core::replica::pace::FailureCause;
 use crate::{Input, MemberId, Message, Record};
 
 /// Durations of a flush and of a message, in ms.
@@ -126,7 +126,7 @@ fn a_restarted_primary_that_hears_nothing_does_not_prevent_an_election() {
 }
 
 #[test]
-fn a_hung_disk_is_noticed_as_soon_as_before_after_a_slow_period() {
+fn a_slow_period_does_not_delay_detecting_a_hung_disk() {
     let mut script = slow_cluster(3, (2000, 0));
     slow_down_all(&mut script, 3, (0, 0));
     for _ in 0..20 {
@@ -158,7 +158,7 @@ fn a_failed_attempt_is_reported_once_with_the_next_timeout() {
     script.run(2000);
     let replica = script.members.get_mut(&2).expect("it runs");
     let attempt = replica.take_failed_attempt().expect("its proposal is overdue");
-    assert_eq!((attempt.setback, attempt.failures), (Setback::ProposalOverdue, 1));
+    assert_eq!((attempt.setback, attempt.failures), (FailureCause::ProposalOverdue, 1));
     assert!(attempt.timeout >= 1_500_000, "{attempt:?}");
     assert!(replica.take_failed_attempt().is_none());
 }

@@ -7,7 +7,7 @@ use crate::core::limits::SNAPSHOT_PART_BYTES;
 use crate::{Identity, Incarnation, Input, MemberId, Message, Record, SnapshotImage, StateMachine, Viewstamp};
 
 /// Members that take a snapshot for every 100 KiB of log, with room for many.
-fn frequent() -> Script {
+fn with_frequent_snapshots() -> Script {
     let mut script = Script::new(3, None);
     script.settings.snapshot_every_bytes = 100 << 10;
     script.started()
@@ -29,7 +29,7 @@ fn images(script: &Script, id: u64) -> Vec<&SnapshotImage> {
 
 #[test]
 fn each_part_of_a_snapshot_waits_until_the_previous_one_is_durable() {
-    let mut script = frequent();
+    let mut script = with_frequent_snapshots();
     for _ in 0..12 {
         script.commit(&block("x"));
     }
@@ -68,7 +68,7 @@ fn each_part_of_a_snapshot_waits_until_the_previous_one_is_durable() {
 
 #[test]
 fn a_member_without_room_for_a_snapshot_tries_again_later() {
-    let mut script = frequent();
+    let mut script = with_frequent_snapshots();
     script.hold_disk(1, true);
     for _ in 0..4 {
         script.commit(&block("x"));
@@ -97,7 +97,7 @@ fn a_member_without_room_for_a_snapshot_tries_again_later() {
 
 #[test]
 fn a_full_log_is_released_up_to_the_snapshot_after_a_restart() {
-    let mut script = frequent();
+    let mut script = with_frequent_snapshots();
     for _ in 0..4 {
         script.commit(&block("x"));
     }
@@ -115,7 +115,7 @@ fn a_full_log_is_released_up_to_the_snapshot_after_a_restart() {
 
 #[test]
 fn s7_a_syncing_member_with_the_barrier_in_a_snapshot_is_ready() {
-    let mut script = frequent();
+    let mut script = with_frequent_snapshots();
     script.commit("a");
     script.lose_store(3);
     script.run(1500);
@@ -145,7 +145,7 @@ fn s7_a_syncing_member_with_the_barrier_in_a_snapshot_is_ready() {
 
 #[test]
 fn ops_between_two_parts_do_not_change_a_snapshot() {
-    let mut script = frequent();
+    let mut script = with_frequent_snapshots();
     for _ in 0..25 {
         script.commit(&block("x"));
     }
@@ -165,7 +165,7 @@ fn ops_between_two_parts_do_not_change_a_snapshot() {
 
 #[test]
 fn snapshots_are_rarer_if_the_state_is_larger() {
-    let mut script = frequent();
+    let mut script = with_frequent_snapshots();
     for _ in 0..60 {
         script.commit(&block("x"));
     }
@@ -182,7 +182,7 @@ fn snapshots_are_rarer_if_the_state_is_larger() {
 
 #[test]
 fn a_member_that_is_behind_gets_the_log_or_a_snapshot_whichever_is_shorter() {
-    let mut script = frequent();
+    let mut script = with_frequent_snapshots();
     script.commit(&block("x"));
     script.commit(&block("x"));
     script.kill(3);
@@ -206,7 +206,7 @@ fn a_member_that_is_behind_gets_the_log_or_a_snapshot_whichever_is_shorter() {
 
 #[test]
 fn a_transfer_continues_with_another_member() {
-    let mut script = frequent();
+    let mut script = with_frequent_snapshots();
     script.kill(3);
     for _ in 0..30 {
         script.commit(&block("x"));
@@ -239,7 +239,7 @@ fn a_transfer_continues_with_another_member() {
 
 #[test]
 fn a_snapshot_that_is_being_fetched_is_kept_beside_a_newer_one() {
-    let mut script = frequent();
+    let mut script = with_frequent_snapshots();
     script.kill(3);
     for _ in 0..30 {
         script.commit(&block("x"));

@@ -8,13 +8,13 @@ const SUCCESSOR: Identity = Identity { member: MemberId(3), incarnation: Incarna
 fn with_member_3_moved() -> Script {
     let mut script = Script::serving(3, None);
     script.lose_store(3);
-    script.make(Change::Replace { member: MemberId(3), address: "new".into() }).expect("it is replaced");
+    script.change_and_wait(Change::Replace { member: MemberId(3), address: "new".into() }).expect("it is replaced");
     script.run(100);
     script
 }
 
 #[test]
-fn s12_a_primary_keeps_the_operators_address_if_the_successor_names_the_old_one() {
+fn s12_a_primary_keeps_the_operators_address_if_the_successor_gives_the_old_one() {
     let mut script = with_member_3_moved();
     for _ in 0..2 {
         let message = Message::Join { address: "m3".into(), kind: Kind::Replica };
@@ -25,7 +25,7 @@ fn s12_a_primary_keeps_the_operators_address_if_the_successor_names_the_old_one(
 }
 
 #[test]
-fn s12_a_successor_with_the_old_list_names_the_operators_address() {
+fn s12_a_successor_with_the_old_list_gives_the_operators_address() {
     let mut script = with_member_3_moved();
     script.lose(|_, _, message| matches!(message, Message::Join { address, .. } if address != "new"));
     script.start(3);
@@ -37,7 +37,9 @@ fn is_promoted(flush_ms: u64, ops_per_second: u64, ms: u64) -> bool {
     let mut script = Script::serving(1, None);
     script.format(2, Kind::Replica);
     script.slow_down(2, flush_ms, 0);
-    script.make(Change::Add { member: MemberId(2), address: "m2".into(), kind: Kind::Replica }).expect("it is added");
+    script
+        .change_and_wait(Change::Add { member: MemberId(2), address: "m2".into(), kind: Kind::Replica })
+        .expect("it is added");
     script.start(2);
     script.run_until("it is listed", |script| script.view(1).lists(MemberId(2), Incarnation(2)));
     (0..ms / 10).any(|_| {

@@ -98,7 +98,7 @@ fn s15_a_disconnected_member_cannot_replace_a_working_primary() {
 }
 
 #[test]
-fn s15_a_primary_without_a_majority_gives_up() {
+fn s15_a_primary_without_a_majority_steps_down() {
     let mut script = Script::serving(3, None);
     script.isolate(1);
     script.run_until("it has stopped to serve", |script| !script.members[&1].status().is_primary);
@@ -106,7 +106,7 @@ fn s15_a_primary_without_a_majority_gives_up() {
 }
 
 #[test]
-fn s15_the_end_of_another_process_with_the_primarys_number_is_ignored() {
+fn s15_the_exit_of_another_process_with_the_primarys_id_is_ignored() {
     let mut script = Script::serving(3, None);
     for id in [2, 3] {
         let input = Input::Unreachable { member: MemberId(1), incarnation: Some(Incarnation(666)) };

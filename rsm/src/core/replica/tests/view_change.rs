@@ -18,7 +18,7 @@ fn s4_a_new_primary_starts_from_the_highest_viewstamp() {
 }
 
 #[test]
-fn s4_a_view_does_not_start_without_reports_of_a_majority() {
+fn s4_a_view_does_not_start_without_reports_from_a_majority() {
     let mut script = Script::serving(3, None);
     script.commit("x");
     script.kill(1);
@@ -32,7 +32,7 @@ fn s4_a_view_does_not_start_without_reports_of_a_majority() {
 
 /// The only backup that lacks a committed entry becomes primary. Returns whether it serves without
 /// the entry.
-fn trusting_primary_forgets(mutant: Option<Mutant>) -> bool {
+fn new_primary_loses_entry(mutant: Option<Mutant>) -> bool {
     let mut script = Script::serving(3, mutant);
     script.isolate(2);
     script.commit("committed on 1 and 3");
@@ -50,8 +50,8 @@ fn trusting_primary_forgets(mutant: Option<Mutant>) -> bool {
 
 #[test]
 fn s4_a_backup_that_lacks_a_committed_entry_fetches_it_before_it_serves() {
-    assert!(!trusting_primary_forgets(None));
-    assert!(trusting_primary_forgets(Some(Mutant::OwnLogOnly)), "the scenario notices the injected bug");
+    assert!(!new_primary_loses_entry(None));
+    assert!(new_primary_loses_entry(Some(Mutant::OwnLogOnly)), "the scenario notices the injected bug");
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn s11_a_primary_stays_in_its_view_until_its_proposal_is_decided() {
 }
 
 #[test]
-fn s2_a_deposed_primary_that_wakes_up_answers_nothing_of_its_old_view() {
+fn s2_a_deposed_primary_that_wakes_up_answers_no_commands_from_its_old_view() {
     let mut script = Script::serving(3, None);
     script.isolate(1);
     let tag = script.submit(1, "never committed");
@@ -162,7 +162,7 @@ fn after_a_restart_of_all_members_no_command_is_lost() {
 }
 
 #[test]
-fn s15_a_planned_hand_over_needs_no_suspicion() {
+fn s15_a_planned_handover_does_not_wait_for_failure_detection() {
     let mut script = Script::serving(3, None);
     script.run(500);
     script.commit("x");
@@ -176,7 +176,7 @@ fn s15_a_planned_hand_over_needs_no_suspicion() {
 }
 
 #[test]
-fn s7_a_syncing_member_that_has_caught_up_counts_in_a_fail_over() {
+fn s7_a_syncing_member_that_has_caught_up_counts_in_a_failover() {
     let mut script = Script::serving(3, None);
     script.commit("x");
     script.lose_store(3);

@@ -176,7 +176,7 @@ fn s13_a_full_witness_learns_of_its_removal() {
         script.commit(&"x".repeat(30 << 10));
     }
     script.isolate(4);
-    script.make(Change::Remove { member: MemberId(4) }).expect("the replicas are a majority");
+    script.change_and_wait(Change::Remove { member: MemberId(4) }).expect("the replicas are a majority");
     script.heal();
     script.run_until("the witness stops", |script| script.faults.contains_key(&4));
 }
@@ -204,7 +204,7 @@ fn s13_a_full_witness_acknowledges_nothing_until_it_has_a_snapshot() {
 
 /// With four replicas and a witness, 4 is behind, and 1 and 3 fail. The witness has dropped entries that 4 lacks.
 /// Returns whether 4 can become primary.
-fn laggard_leads(mutant: Option<Mutant>) -> bool {
+fn lagging_replica_takes_over(mutant: Option<Mutant>) -> bool {
     let mut script = Script::of(&[Replica, Replica, Replica, Replica, Witness], mutant);
     script.settings.snapshot_every_bytes = 2 << 10;
     let mut script = script.started();
@@ -223,9 +223,9 @@ fn laggard_leads(mutant: Option<Mutant>) -> bool {
 }
 
 #[test]
-fn s13_a_new_primary_fetches_a_replicas_log_before_a_witnesss() {
-    assert!(laggard_leads(None));
-    assert!(!laggard_leads(Some(Mutant::WitnessLogAlone)), "the scenario notices");
+fn s13_a_new_primary_prefers_fetching_from_a_replica_over_a_witness() {
+    assert!(lagging_replica_takes_over(None));
+    assert!(!lagging_replica_takes_over(Some(Mutant::WitnessLogAlone)), "the scenario notices");
 }
 
 #[test]
@@ -235,12 +235,12 @@ fn s13_the_number_of_voters_changes_only_if_enough_replicas_hold_the_barrier() {
     script.step(1, Input::HandOver { to: Some(MemberId(2)) });
     script.run_until("member 2 serves", |script| script.primary() == Some(2));
     script.run(100);
-    let refused = script.make(Change::Remove { member: MemberId(1) });
+    let refused = script.change_and_wait(Change::Remove { member: MemberId(1) });
     let Err(ChangeError::Refused(reason)) = refused else { panic!("{refused:?}") };
     assert!(reason.contains("only 1 of the remaining replicas would have the full log, but 2 are"), "{reason}");
     script.heal();
     script.run(300);
-    script.make(Change::Remove { member: MemberId(1) }).expect("replica 3 has caught up");
+    script.change_and_wait(Change::Remove { member: MemberId(1) }).expect("replica 3 has caught up");
     script.run_until("the others serve", |script| script.primary().is_some());
     script.commit("x");
 }
@@ -248,13 +248,13 @@ fn s13_the_number_of_voters_changes_only_if_enough_replicas_hold_the_barrier() {
 #[test]
 fn s13_changes_keep_the_witnesses_a_minority() {
     let mut script = two_and_a_witness(None);
-    let refused = script.make(Change::Remove { member: MemberId(2) });
+    let refused = script.change_and_wait(Change::Remove { member: MemberId(2) });
     assert_matches!(&refused, Err(ChangeError::Refused(reason)) if reason.contains("would be witnesses"));
     let second = Change::Add { member: MemberId(4), address: "m4".into(), kind: Witness };
-    let refused = script.make(second);
+    let refused = script.change_and_wait(second);
     assert_matches!(&refused, Err(ChangeError::Refused(reason)) if reason.contains("would be witnesses"));
-    script.grow(4, Replica);
-    script.grow(5, Witness);
+    script.add_voter(4, Replica);
+    script.add_voter(5, Witness);
     let view = script.view(script.primary().expect("a member serves"));
     assert_eq!((view.majority(), view.in_sync().count()), (3, 5));
     script.kill(1);

@@ -20,7 +20,7 @@ pub(super) fn ids(members: &[u64]) -> Vec<MemberId> {
 
 /// What survives a process restart.
 #[derive(Clone, Copy)]
-struct Kept {
+struct PersistentState {
     memory: MemoryId,
     mirror: Option<Mirror>,
     stored: Viewstamp,
@@ -30,7 +30,7 @@ pub(super) struct Script {
     now: Micros,
     view: View,
     members: BTreeMap<u64, RingMember>,
-    kept: BTreeMap<u64, Kept>,
+    kept: BTreeMap<u64, PersistentState>,
     bounds: BTreeMap<u64, Option<Viewstamp>>,
     waiting: VecDeque<(u64, u64, RingMessage)>,
     /// Disconnected members.
@@ -40,9 +40,9 @@ pub(super) struct Script {
 
 impl Script {
     /// A cluster whose members all run and have the same log, with member 1 as primary.
-    pub(super) fn whole(count: u64) -> Script {
+    pub(super) fn all_running(count: u64) -> Script {
         let mut script = Script::with(count, |_| {});
-        script.pass_ms(300);
+        script.advance_ms(300);
         script.expect_ring(&(1..=count).collect::<Vec<_>>());
         script.delivered = 0;
         script
@@ -70,7 +70,9 @@ impl Script {
             delivered: 0,
         };
         for id in 1..=count {
-            script.kept.insert(id, Kept { memory: MemoryId(100 * id), mirror: None, stored: Viewstamp::default() });
+            script
+                .kept
+                .insert(id, PersistentState { memory: MemoryId(100 * id), mirror: None, stored: Viewstamp::default() });
             script.start(id, false);
         }
         script.store_all(stamp(1, 10));
@@ -84,7 +86,7 @@ impl Script {
         if is_host {
             kept.memory.0 += 1;
         }
-        let Kept { memory, mirror, stored } = *kept;
+        let PersistentState { memory, mirror, stored } = *kept;
         let slot = self.view.slot(MemberId(id)).expect("a member");
         let me = Identity { member: slot.member, incarnation: slot.incarnation };
         let member = RingMember::new(me, memory, mirror, stored, Timing::default());
@@ -93,27 +95,27 @@ impl Script {
         self.step(id, |member, now, view, out| member.enter(now, view, out));
     }
 
-    pub(super) fn end(&mut self, id: u64) {
+    pub(super) fn kill(&mut self, id: u64) {
         self.members.remove(&id).expect("it runs");
     }
 
-    pub(super) fn tell_of(&mut self, id: u64, gone: u64) {
+    pub(super) fn notify_gone(&mut self, id: u64, gone: u64) {
         self.step(id, |member, now, _, out| member.on_gone(now, MemberId(gone), out));
     }
 
     /// The replica's log has grown, but the ring hears of it only with the next input.
-    pub(super) fn store_untold(&mut self, id: u64, stored: Viewstamp) {
+    pub(super) fn store_without_notifying(&mut self, id: u64, stored: Viewstamp) {
         self.kept.get_mut(&id).expect("a member").stored = stored;
     }
 
     pub(super) fn store(&mut self, id: u64, stored: Viewstamp) {
-        self.store_untold(id, stored);
+        self.store_without_notifying(id, stored);
         self.step(id, |member, now, _, out| member.on_stored(now, stored, out));
     }
 
     /// The logs of all running members have grown to this viewstamp.
     pub(super) fn store_all(&mut self, stored: Viewstamp) {
-        for id in self.living() {
+        for id in self.running_members() {
             self.store(id, stored);
         }
         self.deliver();
@@ -132,12 +134,12 @@ impl Script {
     pub(super) fn enter(&mut self, number: u64, primary: u64) {
         self.view.number = number;
         self.view.primary = MemberId(primary);
-        for id in self.living() {
+        for id in self.running_members() {
             self.step(id, |member, now, view, out| member.enter(now, view, out));
         }
     }
 
-    pub(super) fn cut(&mut self, apart: &[u64]) {
+    pub(super) fn isolate(&mut self, apart: &[u64]) {
         self.apart = apart.iter().copied().collect();
     }
 
@@ -146,12 +148,12 @@ impl Script {
     }
 
     /// Sends a ring that differs from the member's own.
-    pub(super) fn say(&mut self, from: u64, to: u64, ring: Ring) {
-        let Kept { memory, stored, .. } = self.kept[&from];
-        self.word(from, to, RingMessage { ring, memory, stored });
+    pub(super) fn send_ring(&mut self, from: u64, to: u64, ring: Ring) {
+        let PersistentState { memory, stored, .. } = self.kept[&from];
+        self.send_message(from, to, RingMessage { ring, memory, stored });
     }
 
-    pub(super) fn word(&mut self, from: u64, to: u64, word: RingMessage) {
+    pub(super) fn send_message(&mut self, from: u64, to: u64, word: RingMessage) {
         self.waiting.push_back((from, to, word));
     }
 
@@ -167,7 +169,7 @@ impl Script {
     pub(super) fn deliver(&mut self) {
         for _ in 0..10_000 {
             let Some((from, to, word)) = self.waiting.pop_front() else { return };
-            self.hand(from, to, word);
+            self.deliver_message(from, to, word);
         }
         panic!("words without end");
     }
@@ -179,7 +181,7 @@ impl Script {
                 return round;
             }
             for (from, to, word) in std::mem::take(&mut self.waiting) {
-                self.hand(from, to, word);
+                self.deliver_message(from, to, word);
             }
         }
         panic!("words without end");
@@ -190,11 +192,11 @@ impl Script {
         let (now, later) = std::mem::take(&mut self.waiting).into_iter().partition(|(_, to, _)| *to == id);
         self.waiting = later;
         for (from, to, word) in now {
-            self.hand(from, to, word);
+            self.deliver_message(from, to, word);
         }
     }
 
-    fn hand(&mut self, from: u64, to: u64, word: RingMessage) {
+    fn deliver_message(&mut self, from: u64, to: u64, word: RingMessage) {
         let is_cut = self.apart.contains(&from) != self.apart.contains(&to);
         let is_listed = self.view.slot(MemberId(from)).is_some();
         if self.members.contains_key(&to) && !is_cut && is_listed {
@@ -204,11 +206,11 @@ impl Script {
         }
     }
 
-    pub(super) fn pass_ms(&mut self, ms: u64) {
+    pub(super) fn advance_ms(&mut self, ms: u64) {
         self.deliver();
         for _ in 0..ms * 1000 / TICK {
             self.now += TICK;
-            for id in self.living() {
+            for id in self.running_members() {
                 self.step(id, |member, now, _, out| member.on_tick(now, out));
             }
             self.deliver();
@@ -231,20 +233,20 @@ impl Script {
     }
 
     /// Three seconds of random events.
-    pub(super) fn storm(&mut self, seed: u64) {
+    pub(super) fn run_random_events(&mut self, seed: u64) {
         let mut random = Pcg64Mcg::seed_from_u64(seed);
         let count = self.view.slots.len() as u64;
         let mut op = 10;
         for _ in 0..300 {
             let id = random.random_range(1..=count);
             match random.random_range(0..12) {
-                0 if self.living().len() > 1 && id != 1 && self.members.contains_key(&id) => {
-                    self.end(id);
+                0 if self.running_members().len() > 1 && id != 1 && self.members.contains_key(&id) => {
+                    self.kill(id);
                     let other = random.random_range(1..=count);
-                    self.tell_of(other, id);
+                    self.notify_gone(other, id);
                 }
                 1 if !self.members.contains_key(&id) => self.start(id, random.random()),
-                2 => self.cut(&[id, random.random_range(1..=count)]),
+                2 => self.isolate(&[id, random.random_range(1..=count)]),
                 3 => self.heal(),
                 4..=6 => {
                     op += random.random_range(1..2000);
@@ -254,7 +256,7 @@ impl Script {
                 _ => self.deliver(),
             }
             self.now += TICK;
-            for id in self.living() {
+            for id in self.running_members() {
                 self.step(id, |member, now, _, out| member.on_tick(now, out));
             }
         }
@@ -262,7 +264,7 @@ impl Script {
         self.store_all(stamp(1, op + 1));
     }
 
-    pub(super) fn living(&self) -> Vec<u64> {
+    pub(super) fn running_members(&self) -> Vec<u64> {
         self.members.keys().copied().collect()
     }
 
@@ -292,7 +294,7 @@ impl Script {
 
     /// Checks that all running members have this ring.
     pub(super) fn expect_ring(&self, members: &[u64]) {
-        self.expect_ring_of(&self.living(), members);
+        self.expect_ring_of(&self.running_members(), members);
     }
 
     pub(super) fn expect_ring_of(&self, whose: &[u64], members: &[u64]) {

@@ -17,12 +17,12 @@ const MS: Micros = 1000;
 
 /// All executed commands in order, and those that are new.
 #[derive(Clone, Debug, Default)]
-struct Tape {
+struct CommandHistory {
     ops: Vec<(u64, Vec<u8>)>,
     seen: usize,
 }
 
-impl StateMachine for Tape {
+impl StateMachine for CommandHistory {
     fn apply(&mut self, op: u64, command: &[u8]) -> Vec<u8> {
         self.ops.push((op, command.to_vec()));
         op.to_le_bytes().to_vec()
@@ -45,7 +45,7 @@ impl StateMachine for Tape {
 
 /// What is on stable storage.
 #[derive(Clone, Debug)]
-struct Life {
+struct StableState {
     incarnation: Incarnation,
     mirror: Option<Mirror>,
     control: Control,
@@ -60,27 +60,27 @@ struct Memory {
 }
 
 struct Process {
-    replica: Replica<Tape>,
+    replica: Replica<CommandHistory>,
     ring: RingMember,
     given: RecordNumber,
 }
 
 #[derive(Default)]
 struct Host {
-    life: Option<Life>,
+    life: Option<StableState>,
     memory: Option<Memory>,
     process: Option<Process>,
     starts_at: Micros,
 }
 
 /// A message in flight: arrival time, sender, cluster, receiver and content.
-type Flight = (Micros, Identity, ClusterId, usize, Message);
+type InFlightMessage = (Micros, Identity, ClusterId, usize, Message);
 
 pub(super) struct World {
     now: Micros,
     random: Pcg64Mcg,
     hosts: Vec<Host>,
-    flight: Vec<Flight>,
+    flight: Vec<InFlightMessage>,
     /// A disconnected member.
     apart: Option<usize>,
     /// The command executed at each op, on any member.
@@ -136,7 +136,7 @@ impl World {
     }
 
     /// Randomly crashes processes and hosts, and disconnects members, for this long.
-    pub(super) fn storm_ms(&mut self, ms: u64) {
+    pub(super) fn inject_faults_ms(&mut self, ms: u64) {
         self.is_stormy = true;
         for _ in 0..ms / 50 {
             self.run_ms(50);
@@ -254,7 +254,7 @@ impl World {
             let view = before.and_then(|life| life.control.config).map(|config| config.last);
             let control = Control { founding: None, config: view.map(paxos::Durable::after) };
             let incarnation = Incarnation(self.random.random());
-            self.hosts[index].life = Some(Life { incarnation, mirror: None, control });
+            self.hosts[index].life = Some(StableState { incarnation, mirror: None, control });
             let id = MemoryId(self.random.random());
             self.hosts[index].memory = Some(Memory { id, snapshot: None, entries: Vec::new() });
         }
@@ -278,7 +278,8 @@ impl World {
         let recovered =
             StoredState { identity, control: life.control, snapshot, skipped: None, entries, dead_bytes: 0 };
         let seed = self.random.random();
-        let mut replica = Replica::new(settings, recovered, Tape::default(), seed, self.now).expect("it fits");
+        let mut replica =
+            Replica::new(settings, recovered, CommandHistory::default(), seed, self.now).expect("it fits");
         let ring = RingMember::new(identity, id, life.mirror, replica.stored(), timing);
         replica.step(self.now, Input::Mirrored { upto: ring.first_bound() }, &mut Output::default());
         self.hosts[index].process = Some(Process { replica, ring, given: 0 });
@@ -295,7 +296,7 @@ impl World {
         });
     }
 
-    fn deliver(&mut self, (_, from, cluster, to, message): Flight) {
+    fn deliver(&mut self, (_, from, cluster, to, message): InFlightMessage) {
         match message {
             Message::Ring(word) => self.ring_step(to, |process, now, out| {
                 if lists(process, from) {
@@ -357,7 +358,7 @@ impl World {
     }
 
     /// Whether a crash happens now.
-    fn is_struck(&mut self) -> bool {
+    fn should_crash(&mut self) -> bool {
         self.is_stormy && self.random.random_ratio(1, 20_000)
     }
 
@@ -367,7 +368,7 @@ impl World {
         let (now, held): (Vec<_>, Vec<_>) = out.send.into_iter().partition(|send| send.after <= durable);
         now.into_iter().try_for_each(|send| self.send(index, process, send))?;
         for record in out.persist {
-            if self.is_struck() {
+            if self.should_crash() {
                 return None;
             }
             process.given += 1;
@@ -403,7 +404,7 @@ impl World {
     }
 
     fn send(&mut self, from: usize, process: &Process, send: Send) -> Option<()> {
-        if self.is_struck() {
+        if self.should_crash() {
             return None;
         }
         let to = (send.to.0 - 1) as usize;

@@ -4,16 +4,16 @@ use std::collections::BTreeMap;
 
 use lock_protocol::{KeepAlive, Load, Refusal, RenewedSessions, RenewedWaits, SessionId, SessionProof, WaitsVersion};
 use lock_server::machine::WaitsReader;
-use lock_server::primary::{Renewal, RetryerEvent, RevokerEvent, within_one_answer};
+use lock_server::primary::{Renewal, RetryerEvent, RevokerEvent, limit_notices};
 
 use super::{LineId, LockEvent, Packet};
 use crate::simulator::invariants::{Check, Run, Violation};
 use crate::simulator::world::{Event, World};
 
 /// How long a member takes to accept all clients' connections in a reconnect storm, in µs.
-const TAKE_OVER_US: u64 = 1_500_000;
+const STORM_ACCEPT_US: u64 = 1_500_000;
 /// In a reconnect storm, at most the number of clients divided by this many connections may be waiting.
-const BACKLOG_PART: u64 = 3;
+const BACKLOG_DIVISOR: u64 = 3;
 
 /// The number of a keep-alive message, and the session of one of its keep-alives.
 pub(super) type Renewer = (u64, SessionId);
@@ -22,7 +22,7 @@ type Answers = Vec<(SessionId, Result<Renewal, Refusal>)>;
 
 /// The keep-alive messages that have not been answered yet.
 #[derive(Debug, Default)]
-pub(super) struct Renewing {
+pub(super) struct PendingRenewals {
     last: u64,
     /// The connection, the number of keep-alives, and the answers so far.
     messages: BTreeMap<u64, (LineId, usize, Answers)>,
@@ -43,11 +43,11 @@ impl World {
             return Ok(());
         }
         // A member that is not active yet is just as slow, and clients keep the connections that they make to it.
-        edge.accepts_at = edge.accepts_at.max(now) + TAKE_OVER_US / clients;
+        edge.accepts_at = edge.accepts_at.max(now) + STORM_ACCEPT_US / clients;
         let wait = edge.accepts_at - now;
         self.schedule(wait, Event::Lock(LockEvent::Handle { line: id, member: index, run, packet: Packet::Hello }));
         self.invariants.counters.hit("connections in a storm");
-        if wait > TAKE_OVER_US / BACKLOG_PART {
+        if wait > STORM_ACCEPT_US / BACKLOG_DIVISOR {
             let detail = format!("a connection to member {} waits {wait} µs behind others", index + 1);
             return Err(Violation::new("clients do not overrun a new primary", detail));
         }
@@ -77,7 +77,7 @@ impl World {
         };
         let live = proofs.iter().map(attach).collect();
         self.send_on(id, false, Packet::Attached(Ok(live)));
-        self.edge_goes_on(index);
+        self.advance_edge(index);
     }
 
     pub(super) fn on_renew(&mut self, id: LineId, (index, run): (usize, Run), keep_alives: Vec<KeepAlive>) {
@@ -91,7 +91,7 @@ impl World {
         for keep_alive in keep_alives {
             edge.ticker.take_in(keep_alive, (edge.renewing.last, keep_alive.session));
         }
-        self.edge_goes_on(index);
+        self.advance_edge(index);
     }
 
     pub(super) fn on_list_waits(&mut self, id: LineId, (index, run): (usize, Run), session: SessionId) {
@@ -112,7 +112,7 @@ impl World {
 
     /// Answers the message that contains this keep-alive once all its keep-alives have been answered.
     pub(super) fn on_renewal(&mut self, index: usize, (message, session): Renewer, answer: Result<Renewal, Refusal>) {
-        let spread_us = if self.plan.locks.has_storm { 2 * TAKE_OVER_US } else { self.plan.locks.others.spread_us };
+        let spread_us = if self.plan.locks.has_storm { 2 * STORM_ACCEPT_US } else { self.plan.locks.others.spread_us };
         let Some(process) = self.members[index].process.as_mut() else { return };
         let messages = &mut process.edge.renewing.messages;
         let Some((_, count, answers)) = messages.get_mut(&message) else { return };
@@ -125,7 +125,7 @@ impl World {
             let with_rules = |version: WaitsVersion| WaitsVersion(version.0 ^ self.locks.rules.version);
             let versions =
                 answers.iter().map(|(session, _)| machine?.waits_version(*session).map(with_rules)).collect();
-            let renewed = RenewedSessions { answers: within_one_answer(answers), load };
+            let renewed = RenewedSessions { answers: limit_notices(answers), load };
             self.send_on(line, false, Packet::Renewed(Ok(RenewedWaits { renewed, versions })));
         }
     }

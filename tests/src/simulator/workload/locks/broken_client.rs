@@ -37,7 +37,7 @@ pub(crate) enum ClientBug {
 
 impl Mutation {
     /// The packet as the client understands it. `now` is the true time in µs.
-    pub(super) fn received(self, mut packet: Packet, is_suspended: bool, now: u64) -> Packet {
+    pub(super) fn distort_packet(self, mut packet: Packet, is_suspended: bool, now: u64) -> Packet {
         let Some(Bug::Client(bug)) = self.bug() else { return packet };
         let is_heard = |notice: &Notice| match notice {
             Notice::Revoke { .. } => bug != ClientBug::IgnoresRevokes,
@@ -80,7 +80,7 @@ impl Mutation {
     }
 
     /// Whether the client reports the lock in this question as in use.
-    pub(crate) fn says_in_use(self, session: &mut SimulatedClient, clocks: Clocks, question: &Question) -> bool {
+    pub(crate) fn reports_in_use(self, session: &mut SimulatedClient, clocks: Clocks, question: &Question) -> bool {
         let is_cached = || session.look(&question.name, |lock| lock.is_idle()) == Some(true);
         if self.is(Bug::Client(ClientBug::CachedIsInUse)) && is_cached() {
             return true;

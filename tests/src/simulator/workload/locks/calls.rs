@@ -16,7 +16,7 @@ use lock_server::primary::answers;
 use rsm::Rejection;
 
 use super::LockEvent;
-use super::handlers::{Asked, Submitter};
+use super::handlers::{CommandOrigin, Submitter};
 use crate::simulator::invariants::Check;
 use crate::simulator::world::{Event, World};
 
@@ -25,13 +25,13 @@ pub(crate) type CallId = u64;
 
 /// Probabilities per million. While faults are active, a call or its answer can be lost or delayed. Any call can arrive
 /// twice.
-const LOST: u64 = 30_000;
-const LATE: u64 = 100_000;
-const TWICE: u64 = 30_000;
+const LOSS_CHANCE: u64 = 30_000;
+const DELAY_CHANCE: u64 = 100_000;
+const DUPLICATE_CHANCE: u64 = 30_000;
 /// Delay of a late call, µs.
 const LATE_US: (u64, u64) = (1_000, 2_000_000);
 /// Probability that the caller knows the primary, per million.
-const KNOWS: u64 = 800_000;
+const KNOWS_PRIMARY_CHANCE: u64 = 800_000;
 
 /// The caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,12 +137,12 @@ impl World {
         self.locks.calls.last += 1;
         let call = self.locks.calls.last;
         self.locks.calls.callers.insert(call, (caller, asking.clone()));
-        let knows = self.lock_dice.chance(KNOWS);
+        let knows = self.lock_dice.chance(KNOWS_PRIMARY_CHANCE);
         let member = match self.serving() {
             Some(member) if knows => member,
             _ => self.lock_dice.index(self.members.len()),
         };
-        let times = 1 + u64::from(self.lock_dice.chance(TWICE));
+        let times = 1 + u64::from(self.lock_dice.chance(DUPLICATE_CHANCE));
         for _ in 0..times {
             if let Some(delay) = self.call_delay() {
                 self.schedule(delay, Event::Lock(LockEvent::Call { member, call, asking: asking.clone() }));
@@ -156,8 +156,8 @@ impl World {
         if !self.unsafe_now {
             return Some(delay);
         }
-        let late = if self.lock_dice.chance(LATE) { self.lock_dice.spread(LATE_US) } else { 0 };
-        (!self.lock_dice.chance(LOST)).then_some(delay + late)
+        let late = if self.lock_dice.chance(DELAY_CHANCE) { self.lock_dice.spread(LATE_US) } else { 0 };
+        (!self.lock_dice.chance(LOSS_CHANCE)).then_some(delay + late)
     }
 
     pub(crate) fn on_call(&mut self, member: usize, call: CallId, asking: Asking) {
@@ -166,19 +166,19 @@ impl World {
         }
         match asking {
             Asking::Submission(submission) => {
-                let tickets = self.tickets_of_stranger(&submission);
+                let tickets = self.stranger_ticket_uses(&submission);
                 self.on_submission(Submitter::Call(call), member, submission, &tickets);
             }
             Asking::Watch(question) => self.on_watch_question(member, call, question),
             Asking::Op(op @ (Op::RaiseTokens { .. } | Op::EnableLevel7 | Op::EnableLevel10 { .. })) => {
-                self.submit_command(member, op.encode(), true, Asked::Call(call, Kind::Other));
+                self.submit_command(member, op.encode(), true, CommandOrigin::Call(call, Kind::Other));
             }
             Asking::Op(Op::BeginRun { run, owner, quota }) if self.invariants.locks.has_level_7 => {
                 let op = Op::BeginRunAt { run, owner, quota, time_ms: self.now / 1_000 };
-                self.submit_command(member, op.encode(), false, Asked::Call(call, Kind::Run));
+                self.submit_command(member, op.encode(), false, CommandOrigin::Call(call, Kind::Run));
             }
             Asking::Op(op) => match answers::command(&self.under_rules(op.clone())) {
-                Ok(command) => self.submit_command(member, command, false, Asked::Call(call, Kind::of(&op))),
+                Ok(command) => self.submit_command(member, command, false, CommandOrigin::Call(call, Kind::of(&op))),
                 Err(refusal) => self.answer_call(call, Err(refusal)),
             },
         }
@@ -202,7 +202,7 @@ impl World {
             (Caller::Operator, Ok(CallAnswer::Forced(held_grants))) => {
                 self.invariants.counters.add("operators that learned of the end of a grant", held_grants.len() as u64);
             }
-            (Caller::Watcher(watcher, question), answer) => return self.watcher_hears(watcher, question, answer),
+            (Caller::Watcher(watcher, question), answer) => return self.on_watcher_answer(watcher, question, answer),
             (Caller::Publisher, Ok(CallAnswer::Published(Published::Done))) => {
                 self.invariants.counters.hit("values published");
             }
@@ -211,9 +211,9 @@ impl World {
                 (Marked::Taken(_), _) => self.invariants.counters.hit("jobs skipped"),
                 _ => {}
             },
-            (Caller::Reserver(nonce), Ok(answer)) => self.reserver_hears(nonce, answer),
+            (Caller::Reserver(nonce), Ok(answer)) => self.on_reserver_answer(nonce, answer),
             (Caller::Operator | Caller::Publisher | Caller::Reserver(_), _) => {}
-            (Caller::Stranger(stranger, life), answer) => self.stranger_hears(stranger, life, asking, answer),
+            (Caller::Stranger(stranger, life), answer) => self.on_stranger_answer(stranger, life, asking, answer),
         }
         Ok(())
     }

@@ -17,7 +17,7 @@ use super::pool::Pool;
 use super::users::User;
 use super::{ClientRun, LockEvent};
 use crate::simulator::dice::Dice;
-use crate::simulator::invariants::{Check, Conduct};
+use crate::simulator::invariants::{Check, ObservedSession};
 use crate::simulator::workload::asking::{address_of, index_of};
 use crate::simulator::world::{Event, World};
 
@@ -71,7 +71,7 @@ pub(crate) struct Opened {
     pub(super) closing: Option<Pending<Result<(), CloseError>>>,
     /// Dead sessions whose recovery hook is running.
     pub(super) hooks: BTreeSet<(SessionId, RecoveryToken)>,
-    pub(crate) conduct: Conduct,
+    pub(crate) conduct: ObservedSession,
 }
 
 impl State {
@@ -220,9 +220,9 @@ impl World {
         match &self.locks.clients[client].state {
             State::Opening(opener) if opener.line == Some(id) => self.on_packet_while_opening(client, id, packet),
             State::Open(opened) => {
-                let packet = self.mutation.received(packet, opened.suspended, self.now);
+                let packet = self.mutation.distort_packet(packet, opened.suspended, self.now);
                 self.check_dead_guards(client)?;
-                return self.on_packet_of_session(client, id, packet);
+                return self.on_session_packet(client, id, packet);
             }
             _ => {}
         }
@@ -288,7 +288,7 @@ impl World {
             suspended: false,
             closing: None,
             hooks: BTreeSet::new(),
-            conduct: Conduct::new(flushes, limits),
+            conduct: ObservedSession::new(flushes, limits),
         }));
         self.trace.note(self.now, [23, client as u64, id.0], || format!("client {client} has session {id}"));
         self.invariants.counters.hit("sessions opened");

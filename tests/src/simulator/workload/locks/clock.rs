@@ -50,7 +50,7 @@ impl ClientClock {
     }
 
     /// Resumes the machine.
-    pub(crate) fn go_on(&mut self, now: u64) {
+    pub(crate) fn resume(&mut self, now: u64) {
         self.stop.1 = self.stop.1.min(now).max(self.stop.0);
     }
 

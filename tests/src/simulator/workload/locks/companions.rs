@@ -9,7 +9,7 @@ use crate::simulator::invariants::Check;
 use crate::simulator::world::World;
 
 /// Probability per million, at each renewal, that the application abandons a companion.
-const ABANDONED: u64 = 50_000;
+const ABANDON_CHANCE: u64 = 50_000;
 
 /// One client's extra sessions.
 #[derive(Debug, Default)]
@@ -21,13 +21,13 @@ pub(crate) struct Companions {
 
 impl World {
     /// Called when renewals arrive on this connection. Checks their leases, and replaces sessions that have ended.
-    pub(super) fn companions_go_on(&mut self, client: usize, line: LineId, renewed: &[SessionId]) -> Check {
+    pub(super) fn advance_companions(&mut self, client: usize, line: LineId, renewed: &[SessionId]) -> Check {
         let wanted = self.plan.locks.others.companions;
         let lease_ms = self.plan.locks.lease_ms;
         if wanted == 0 {
             return Ok(());
         }
-        let abandons = self.unsafe_now && self.lock_dice.chance(ABANDONED);
+        let abandons = self.unsafe_now && self.lock_dice.chance(ABANDON_CHANCE);
         let lease_ms = self.lock_dice.between((lease_ms, 2 * lease_ms));
         let nonce = self.draw_nonce();
         let now = self.now;
@@ -65,7 +65,7 @@ impl World {
             opened.companions.opening = None;
             self.invariants.counters.hit("sessions on a shared connection");
         }
-        self.client_goes_on(client)
+        self.advance_client(client)
     }
 
     /// Whether every client has all its extra sessions, each with a lease.

@@ -13,8 +13,8 @@ use lock_server::primary::{
 };
 use rsm::{Rejection, Tag};
 
-use super::attaching::{Renewer, Renewing};
-use super::handlers::{Asked, Parts};
+use super::attaching::{PendingRenewals, Renewer};
+use super::handlers::{CommandOrigin, PendingSubmission};
 use super::line::Line;
 use super::{LineId, LockEvent, Packet};
 use crate::simulator::invariants::{Check, Run};
@@ -28,7 +28,7 @@ const GRANT_NOTICE_LOST: u64 = 10_000;
 #[derive(Debug, Default)]
 pub(crate) struct Edge {
     pub(super) ticker: Ticker<Renewer>,
-    pub(super) renewing: Renewing,
+    pub(super) renewing: PendingRenewals,
     /// True time until which the member is busy with new connections.
     pub(super) accepts_at: u64,
     pub(super) revoker: Revoker,
@@ -40,8 +40,8 @@ pub(crate) struct Edge {
     /// Calls that their clients have not fetched, each with its session, connection and deadline.
     pub(super) calls: BTreeMap<(bool, u64), (SessionId, LineId, Duration)>,
     /// Commands that the replica has not answered.
-    pub(super) asked: BTreeMap<Tag, Asked>,
-    pub(super) submissions: BTreeMap<u64, Parts>,
+    pub(super) asked: BTreeMap<Tag, CommandOrigin>,
+    pub(super) submissions: BTreeMap<u64, PendingSubmission>,
     pub(super) last_submission: u64,
     pub(super) sweeping: bool,
     /// The true time at which the edge next checks its clock.
@@ -121,7 +121,7 @@ impl World {
                 self.on_renewal(index, renewer, Err(refusal.clone()));
             }
         }
-        self.edge_goes_on(index);
+        self.advance_edge(index);
     }
 
     pub(super) fn on_tick_answered(&mut self, index: usize, answer: Result<Vec<u8>, Rejection>) -> Check {
@@ -156,14 +156,14 @@ impl World {
         if let Some(op) = next {
             self.submit_tick(index, run, &op);
         }
-        self.edge_goes_on(index);
+        self.advance_edge(index);
         Ok(())
     }
 
     fn submit_tick(&mut self, index: usize, run: Run, op: &Op) {
         let command = op.encode();
         self.invariants.tick_made(run, self.now, &command);
-        self.submit_command(index, command, true, Asked::Tick);
+        self.submit_command(index, command, true, CommandOrigin::Tick);
     }
 
     // ----- its own clock
@@ -179,7 +179,7 @@ impl World {
         for call in overdue.map(|(call, _)| *call).collect::<Vec<_>>() {
             self.call_ended(index, call, false);
         }
-        self.edge_goes_on(index);
+        self.advance_edge(index);
     }
 
     pub(crate) fn on_close_tick(&mut self, index: usize, run: Run) {
@@ -191,18 +191,18 @@ impl World {
         if let Some(op) = op {
             self.submit_tick(index, run, &op);
         }
-        self.edge_goes_on(index);
+        self.advance_edge(index);
     }
 
-    pub(crate) fn on_sweep_again(&mut self, index: usize, run: Run) {
+    pub(crate) fn on_sweep_retry(&mut self, index: usize, run: Run) {
         let Some(process) = self.process(index, run) else { return };
         process.edge.sweeping = false;
-        self.edge_goes_on(index);
+        self.advance_edge(index);
     }
 
     pub(super) fn call_ended(&mut self, index: usize, call: (bool, u64), acknowledged: bool) {
         self.end_call(index, call, acknowledged);
-        self.edge_goes_on(index);
+        self.advance_edge(index);
     }
 
     fn end_call(&mut self, index: usize, call: (bool, u64), acknowledged: bool) {
@@ -222,8 +222,8 @@ impl World {
     }
 
     /// Does everything that is due, and schedules the next clock check.
-    pub(super) fn edge_goes_on(&mut self, index: usize) {
-        while self.revoker_acts(index) || self.retryer_acts(index) {}
+    pub(super) fn advance_edge(&mut self, index: usize) {
+        while self.step_revoker(index) || self.step_retryer(index) {}
         let now = self.now;
         let Some(process) = self.members[index].process.as_mut() else { return };
         let local = process.local(now);
@@ -251,11 +251,11 @@ impl World {
             self.schedule(0, Event::Lock(LockEvent::CloseTick(index, run)));
         }
         if sweeps {
-            self.submit_command(index, Op::Sweep.encode(), false, Asked::Sweep);
+            self.submit_command(index, Op::Sweep.encode(), false, CommandOrigin::Sweep);
         }
     }
 
-    fn revoker_acts(&mut self, index: usize) -> bool {
+    fn step_revoker(&mut self, index: usize) -> bool {
         let now = self.now;
         let Some(process) = self.members[index].process.as_mut() else { return false };
         let local = process.local(now);
@@ -286,7 +286,7 @@ impl World {
         true
     }
 
-    fn retryer_acts(&mut self, index: usize) -> bool {
+    fn step_retryer(&mut self, index: usize) -> bool {
         let now = self.now;
         let Some(process) = self.members[index].process.as_mut() else { return false };
         let local = process.local(now);

@@ -112,7 +112,7 @@ impl World {
             ClientFault::Cut => self.cut_client(client, (true, true)),
             ClientFault::Heal => self.heal_lines(client),
             ClientFault::Break => {
-                let lines = self.locks.lines.open_of(|line| line.client == client && line.client_open);
+                let lines = self.locks.lines.open_lines_matching(|line| line.client == client && line.client_open);
                 for line in lines {
                     self.break_line(line);
                 }
@@ -156,7 +156,7 @@ impl World {
             return;
         }
         self.invariants.counters.hit("deaths of clients");
-        for line in self.locks.lines.open_of(|line| line.client == client && line.client_open) {
+        for line in self.locks.lines.open_lines_matching(|line| line.client == client && line.client_open) {
             // A dead machine does not close its connections.
             if self.dice.chance(500_000) {
                 self.close_at_client(line);
@@ -166,7 +166,7 @@ impl World {
         }
         let run: ClientRun = self.locks.next_run();
         self.locks.clients[client].die(run);
-        self.look_at_guards(client);
+        self.record_guards(client);
         let away = self.dice.spread(self.plan.locks.away_us);
         self.schedule(away, Event::Lock(LockEvent::Start(client)));
     }

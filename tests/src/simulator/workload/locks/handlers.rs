@@ -19,7 +19,7 @@ use crate::simulator::world::{Event, World};
 
 /// What a command belongs to.
 #[derive(Debug)]
-pub(super) enum Asked {
+pub(super) enum CommandOrigin {
     Open(LineId),
     Close(LineId, SessionId),
     Report(LineId, RecoveryReport),
@@ -41,7 +41,7 @@ pub(super) enum Submitter {
 
 /// A submission that still has unanswered commands.
 #[derive(Debug)]
-pub(super) struct Parts {
+pub(super) struct PendingSubmission {
     of: Submitter,
     /// Whether the rules deny each request.
     denied: Vec<bool>,
@@ -83,15 +83,17 @@ impl World {
             Packet::Open(with) => {
                 let is_plain = with.options == SessionOptions::default();
                 let op = if is_plain { Op::Open(with.open) } else { Op::OpenWith(with) };
-                self.submit_op(id, index, &self.under_rules(op), Asked::Open(id));
+                self.submit_op(id, index, &self.under_rules(op), CommandOrigin::Open(id));
             }
             Packet::Close(session, None) => {
-                self.submit_op(id, index, &Op::Close { session }, Asked::Close(id, session))
+                self.submit_op(id, index, &Op::Close { session }, CommandOrigin::Close(id, session))
             }
             Packet::Close(session, Some(end)) => {
-                self.submit_op(id, index, &Op::End { session, end }, Asked::Close(id, session));
+                self.submit_op(id, index, &Op::End { session, end }, CommandOrigin::Close(id, session));
             }
-            Packet::Report(report) => self.submit_op(id, index, &Op::Recovery(report), Asked::Report(id, report)),
+            Packet::Report(report) => {
+                self.submit_op(id, index, &Op::Recovery(report), CommandOrigin::Report(id, report))
+            }
             Packet::Submit(batch, submission, tickets) => {
                 self.on_submission(Submitter::Line(id, submission.session, batch), index, submission, &tickets)
             }
@@ -121,14 +123,14 @@ impl World {
 
     // ----- what goes to the replica
 
-    fn submit_op(&mut self, id: LineId, index: usize, op: &Op, asked: Asked) {
+    fn submit_op(&mut self, id: LineId, index: usize, op: &Op, asked: CommandOrigin) {
         match answers::command(op) {
             Ok(command) => self.submit_command(index, command, false, asked),
             Err(refusal) => {
                 let answer = match asked {
-                    Asked::Open(_) => Packet::Opened(Err(refusal)),
-                    Asked::Report(_, report) => Packet::Reported(report, Err(refusal)),
-                    Asked::Close(_, session) => Packet::Closed(session, Err(refusal)),
+                    CommandOrigin::Open(_) => Packet::Opened(Err(refusal)),
+                    CommandOrigin::Report(_, report) => Packet::Reported(report, Err(refusal)),
+                    CommandOrigin::Close(_, session) => Packet::Closed(session, Err(refusal)),
                     _ => return,
                 };
                 self.send_on(id, false, answer);
@@ -136,7 +138,7 @@ impl World {
         }
     }
 
-    pub(super) fn submit_command(&mut self, index: usize, command: Vec<u8>, urgent: bool, asked: Asked) {
+    pub(super) fn submit_command(&mut self, index: usize, command: Vec<u8>, urgent: bool, asked: CommandOrigin) {
         let tag = self.asking.attempts.next_tag();
         let Some(process) = self.members[index].process.as_mut() else { return };
         process.edge.asked.insert(tag, asked);
@@ -166,9 +168,9 @@ impl World {
         let Some(process) = self.members[index].process.as_mut() else { return };
         process.edge.last_submission += 1;
         let number = process.edge.last_submission;
-        process.edge.submissions.insert(number, Parts { of, denied, answers: vec![None; commands.len()] });
+        process.edge.submissions.insert(number, PendingSubmission { of, denied, answers: vec![None; commands.len()] });
         for (place, command) in commands.into_iter().enumerate() {
-            self.submit_command(index, command, false, Asked::Part(number, place));
+            self.submit_command(index, command, false, CommandOrigin::Part(number, place));
         }
     }
 
@@ -180,30 +182,30 @@ impl World {
             return Err(Violation::new("a command is answered once", detail));
         };
         match asked {
-            Asked::Open(line) => {
+            CommandOrigin::Open(line) => {
                 let answer = answer.map_err(answers::refusal_of).and_then(|bytes| answers::opened(&bytes));
                 self.send_on(line, false, Packet::Opened(answer));
             }
-            Asked::Close(line, session) => {
+            CommandOrigin::Close(line, session) => {
                 let answer = answer.map_err(answers::refusal_of).and_then(|bytes| answers::closed(&bytes));
                 self.send_on(line, false, Packet::Closed(session, answer));
             }
-            Asked::Report(line, report) => {
+            CommandOrigin::Report(line, report) => {
                 let answer = answer.map_err(answers::refusal_of).and_then(|bytes| answers::recovery(&bytes));
                 self.send_on(line, false, Packet::Reported(report, answer));
             }
-            Asked::Call(call, kind) => self.answer_call(call, kind.answer(answer)),
-            Asked::Page(call, read) => self.on_page_due(index, call, &read, answer),
-            Asked::Part(number, place) => self.on_part(index, number, place, answer),
-            Asked::Tick => return self.on_tick_answered(index, answer),
-            Asked::Sweep => {
+            CommandOrigin::Call(call, kind) => self.answer_call(call, kind.answer(answer)),
+            CommandOrigin::Page(call, read) => self.on_page_due(index, call, &read, answer),
+            CommandOrigin::Part(number, place) => self.on_part(index, number, place, answer),
+            CommandOrigin::Tick => return self.on_tick_answered(index, answer),
+            CommandOrigin::Sweep => {
                 let run = process.run;
                 if answer.is_err() {
                     let pause = process.true_time(SWEEP_PAUSE.as_micros() as u64);
                     self.schedule(pause, Event::Lock(LockEvent::Sweep(index, run)));
                 } else {
                     process.edge.sweeping = false;
-                    self.edge_goes_on(index);
+                    self.advance_edge(index);
                 }
             }
         }
@@ -217,7 +219,7 @@ impl World {
         if parts.answers.iter().any(Option::is_none) {
             return;
         }
-        let Some(Parts { of, denied, answers }) = process.edge.submissions.remove(&number) else { return };
+        let Some(PendingSubmission { of, denied, answers }) = process.edge.submissions.remove(&number) else { return };
         let outcomes = answers::outcomes(answers.into_iter().flatten().collect());
         let reported = |both| match both {
             (Outcome::Gone, true) => Outcome::Denied { reason: "no rule allows it".to_owned() },

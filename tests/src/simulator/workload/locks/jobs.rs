@@ -86,12 +86,12 @@ impl World {
         self.locks.jobs = self.locks.clients.iter().map(|_| (0..jobs).map(|_| Job::default()).collect()).collect();
         for client in 0..self.locks.clients.len() {
             for job in 0..jobs {
-                self.job_later(client, job);
+                self.schedule_job(client, job);
             }
         }
     }
 
-    fn job_later(&mut self, client: usize, job: usize) {
+    fn schedule_job(&mut self, client: usize, job: usize) {
         let wait = self.feature_dice.spread(self.plan.locks.jobs.every_us);
         self.schedule(wait, Event::Lock(LockEvent::Job { client, job }));
     }
@@ -136,7 +136,7 @@ impl World {
                 state => state,
             }
         };
-        self.job_goes_on(client, job, Job { run, state })
+        self.advance_job(client, job, Job { run, state })
     }
 
     fn job_acquires(&mut self, client: usize, plan: &JobPlan) -> JobState {
@@ -153,7 +153,7 @@ impl World {
     }
 
     /// Every other job asks how long its permit is valid, and relies on the answer.
-    fn job_goes_on(&mut self, client: usize, number: usize, mut job: Job) -> Check {
+    fn advance_job(&mut self, client: usize, number: usize, mut job: Job) -> Check {
         if let JobState::Has { name, permit, guaranteed_until } = &mut job.state {
             let now = self.now;
             let clock = &self.locks.clients[client].clock;
@@ -168,10 +168,10 @@ impl World {
             }
         }
         if self.unsafe_now || !matches!(job.state, JobState::Idle) {
-            self.job_later(client, number);
+            self.schedule_job(client, number);
         }
         self.locks.jobs[client][number] = job;
-        self.client_goes_on(client)
+        self.advance_client(client)
     }
 
     /// Polls the futures of the client's jobs, and returns whether any was answered.

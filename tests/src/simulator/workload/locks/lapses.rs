@@ -13,23 +13,23 @@ use crate::simulator::invariants::Check;
 use crate::simulator::world::{Event, World};
 
 /// Probability that a new guard suffers a lapse, per million.
-const LAPSES: u64 = 250_000;
+const LAPSE_CHANCE: u64 = 250_000;
 /// Probabilities that, during a lapse, an operator releases a lock by force, and that an administrator evicts its
 /// session.
-const FORCES: u64 = 250_000;
+const FORCE_RELEASE_CHANCE: u64 = 250_000;
 /// Probability that the client is paused during a lapse, instead of being cut off.
-const PAUSES: u64 = 300_000;
+const PAUSE_CHANCE: u64 = 300_000;
 
 impl World {
     /// Called when one of the client's users receives a guard.
     pub(super) fn plan_lapse(&mut self, client: usize) {
-        if self.plan.locks.has_graces && self.dice.chance(LAPSES) {
+        if self.plan.locks.has_graces && self.dice.chance(LAPSE_CHANCE) {
             let wait = self.dice.between((0, self.plan.locks.hold_us.0));
             self.schedule(wait, Event::Lock(LockEvent::Lapse(client)));
             let evicted = self.plan.locks.teams.as_ref().and(self.locks.clients[client].session());
             if let Some(session) = evicted
                 && self.unsafe_now
-                && self.dice.chance(FORCES)
+                && self.dice.chance(FORCE_RELEASE_CHANCE)
             {
                 self.call(Caller::Operator, Asking::Op(Op::Evict { session, now: false }));
             }
@@ -49,14 +49,14 @@ impl World {
         // The client sends a renewal now.
         self.on_client_time(client, run)?;
         let time = self.dice.spread((lease_us / 20, 2 * lease_us));
-        if self.dice.chance(PAUSES) {
+        if self.dice.chance(PAUSE_CHANCE) {
             self.locks.clients[client].paused_until = self.now + time;
         } else {
             self.locks.lines.block(client, 0..self.members.len(), (true, true));
             self.schedule(time, Event::Lock(LockEvent::Heal(client)));
         }
         if let Some(force) = force
-            && self.dice.chance(FORCES)
+            && self.dice.chance(FORCE_RELEASE_CHANCE)
         {
             self.call(Caller::Operator, Asking::Op(Op::ForceRelease(force)));
         }

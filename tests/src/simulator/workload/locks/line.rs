@@ -131,7 +131,7 @@ impl Lines {
     }
 
     /// The matching lines that are still open at one end or both.
-    pub(crate) fn open_of(&self, of: impl Fn(&Line) -> bool) -> Vec<LineId> {
+    pub(crate) fn open_lines_matching(&self, of: impl Fn(&Line) -> bool) -> Vec<LineId> {
         let open = |line: &Line| line.client_open || line.member_open;
         let found = self.lines.iter().enumerate().filter(|(_, line)| open(line) && of(line));
         found.map(|(id, _)| id).collect()
@@ -219,8 +219,8 @@ impl World {
     }
 
     /// Closes a dead process's end of all its connections.
-    pub(crate) fn lines_of_dead_member(&mut self, index: usize) {
-        for id in self.locks.lines.open_of(|line| line.member == index && line.member_open) {
+    pub(crate) fn close_dead_member_lines(&mut self, index: usize) {
+        for id in self.locks.lines.open_lines_matching(|line| line.member == index && line.member_open) {
             self.close_at_member(id);
         }
     }

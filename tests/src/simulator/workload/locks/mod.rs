@@ -174,7 +174,7 @@ impl World {
     }
 
     /// Starts the client faults, and the actions of operators and strangers.
-    pub(crate) fn begin_unsafe_locks(&mut self) {
+    pub(crate) fn begin_lock_faults(&mut self) {
         let wait = self.dice.spread(self.plan.locks.fault_every_us);
         self.schedule(wait, Event::Lock(LockEvent::Fault));
         self.schedule(wait, Event::Lock(LockEvent::Operator));
@@ -211,7 +211,7 @@ impl World {
             LockEvent::Vault(event) => return self.on_vault(event),
             LockEvent::EdgeTime(index, run) => self.on_edge_time(index, run),
             LockEvent::CloseTick(index, run) => self.on_close_tick(index, run),
-            LockEvent::Sweep(index, run) => self.on_sweep_again(index, run),
+            LockEvent::Sweep(index, run) => self.on_sweep_retry(index, run),
             LockEvent::Close(client, run) => return self.on_close_client(client, run),
             LockEvent::Fault => return self.on_client_fault(),
             LockEvent::Lapse(client) => return self.on_lapse(client),
@@ -232,13 +232,13 @@ impl World {
     fn postpone(&mut self, event: LockEvent) -> Option<LockEvent> {
         let until = match &event {
             LockEvent::Packet { line, at_member: true, .. } => {
-                self.locks.lines.get(*line).map_or(0, |line| self.member_stands_until(line.member))
+                self.locks.lines.get(*line).map_or(0, |line| self.member_paused_until(line.member))
             }
             LockEvent::EdgeTime(index, _)
             | LockEvent::CloseTick(index, _)
             | LockEvent::Sweep(index, _)
             | LockEvent::Handle { member: index, .. }
-            | LockEvent::Call { member: index, .. } => self.member_stands_until(*index),
+            | LockEvent::Call { member: index, .. } => self.member_paused_until(*index),
             LockEvent::Packet { line, at_member: false, .. } => {
                 self.locks.lines.get(*line).map_or(0, |line| self.locks.clients[line.client].stands_until())
             }
@@ -274,7 +274,7 @@ impl World {
         Some(event)
     }
 
-    fn member_stands_until(&self, index: usize) -> u64 {
+    fn member_paused_until(&self, index: usize) -> u64 {
         self.members[index].process.as_ref().map_or(0, |process| process.paused_until)
     }
 }

@@ -25,7 +25,7 @@ impl World {
         held.read = None;
         held.stage = Stage::Holds;
         self.invariants.counters.hit("guards downgraded");
-        self.user_later(client, user, hold);
+        self.schedule_user(client, user, hold);
         Ok(true)
     }
 
@@ -38,7 +38,7 @@ impl World {
             Some(Ok(guard)) => {
                 self.invariants.counters.hit("upgrades had from the cache");
                 it.attempt += 1;
-                self.user_has(client, user, vec![guard])?;
+                self.user_receives_guards(client, user, vec![guard])?;
             }
             Some(Err(UpgradeError::NotAlone(guard))) => {
                 self.invariants.counters.hit("upgrades refused by the cache");

@@ -11,7 +11,7 @@ use crate::simulator::world::{Event, World};
 /// Maximum number of grants that an operator remembers.
 const REMEMBERED_MAX: usize = 8;
 /// Probability that an operator acts immediately on what it read, per million.
-const AT_ONCE: u64 = 500_000;
+const ACT_AT_ONCE_CHANCE: u64 = 500_000;
 
 /// What the operators have read.
 #[derive(Debug, Default)]
@@ -32,10 +32,10 @@ impl World {
         self.schedule(wait, Event::Lock(LockEvent::Operator));
         let force = self.plan.locks.others.force;
         if self.lock_dice.chance(force) {
-            return self.operator_forces();
+            return self.operator_force_releases();
         }
         let query = match self.lock_dice.below(10) {
-            _ if self.meddles() => Query::Kept { after: None, limit: *self.feature_dice.pick(&[1, 2, 1_000]) },
+            _ if self.should_interfere() => Query::Kept { after: None, limit: *self.feature_dice.pick(&[1, 2, 1_000]) },
             0..5 => self.draw_page(),
             5..9 => Query::Inspect { name: self.draw_name() },
             _ => Query::Forced { name: self.draw_name() },
@@ -74,19 +74,19 @@ impl World {
         known.extend(grants);
         known.drain(..known.len().saturating_sub(REMEMBERED_MAX));
         let force = self.plan.locks.others.force;
-        if self.unsafe_now && self.lock_dice.chance(force) && self.lock_dice.chance(AT_ONCE) {
-            self.operator_forces();
+        if self.unsafe_now && self.lock_dice.chance(force) && self.lock_dice.chance(ACT_AT_ONCE_CHANCE) {
+            self.operator_force_releases();
         }
     }
 
     /// Ends a grant. Sometimes it repeats a request, or uses a wrong token.
-    fn operator_forces(&mut self) {
+    fn operator_force_releases(&mut self) {
         let known = &self.locks.operators.grants;
         let Some((name, token)) = self.lock_dice.pick_or_none(known).cloned() else { return };
         let wrong = u64::from(self.lock_dice.chance(50_000));
         let now = self.plan.locks.others.force_now;
         let now = self.lock_dice.chance(now);
-        if self.meddles() {
+        if self.should_interfere() {
             let token = FencingToken(token.0 + wrong);
             return self.call(Caller::Operator, Asking::Op(Op::ForceKept { name, token }));
         }

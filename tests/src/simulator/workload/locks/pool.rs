@@ -58,7 +58,7 @@ impl World {
             .locks
             .lines
             .get(id)
-            .is_some_and(|line| line.member_run.is_some() || self.member_stands_until(line.member) > self.now);
+            .is_some_and(|line| line.member_run.is_some() || self.member_paused_until(line.member) > self.now);
         if self.locks.clients[client].run != run || (has_connected && !is_last) {
             return Ok(());
         }
@@ -74,7 +74,7 @@ impl World {
         self.tell_clerk(client, ClerkEvent::Pool(socket, failure))
     }
 
-    pub(super) fn on_packet_of_pool(&mut self, client: usize, id: LineId, packet: Packet) -> Check {
+    pub(super) fn on_pool_packet(&mut self, client: usize, id: LineId, packet: Packet) -> Check {
         let index = self.locks.lines.get(id).expect("a packet has a line").member;
         let Some(opened) = self.locks.clients[client].opened_mut() else { return Ok(()) };
         let Pool { dials, open } = &mut opened.pool;
@@ -110,7 +110,7 @@ impl World {
         let clocks = it.clock.read(self.now);
         let Some(opened) = it.opened_mut() else { return Ok(()) };
         opened.session.on_event(clocks, event);
-        self.client_goes_on(client)
+        self.advance_client(client)
     }
 
     /// A member answers a status call.

@@ -56,17 +56,17 @@ impl World {
         if !fails {
             self.invariants.hook_ended(session, dead, token);
         }
-        self.client_goes_on(client)
+        self.advance_client(client)
     }
 
     /// Whether an operator or a stranger should now interfere with what dead sessions left behind.
-    pub(super) fn meddles(&mut self) -> bool {
+    pub(super) fn should_interfere(&mut self) -> bool {
         self.feature_dice.chance(self.plan.locks.features.meddles)
     }
 
     /// A stranger reports on a recovery without having done anything, or ends its session.
-    pub(super) fn stranger_meddles(&mut self, stranger: usize, session: SessionId) {
-        let caller = Caller::Stranger(stranger, self.locks.strangers[stranger].life());
+    pub(super) fn stranger_interferes(&mut self, stranger: usize, session: SessionId) {
+        let caller = Caller::Stranger(stranger, self.locks.strangers[stranger].sessions_requested());
         let rights = self.invariants.locks.retained.rights();
         let op = match self.feature_dice.pick_or_none(&rights).copied() {
             Some((dead, token)) => {

@@ -25,7 +25,7 @@ const HOLDERS: [&str; 3] = ["alice", "alice", "bob"];
 /// Each semaphore's limit.
 const LIMIT: u32 = 3;
 /// Range of the usual reservation durations, in ms.
-const TERM_MS: (u64, u64) = (1_000, 2_500);
+const DURATION_MS: (u64, u64) = (1_000, 2_500);
 /// Maximum number of reservations that the callers remember. Many of them will have ended.
 const REMEMBERED_MAX: usize = 6;
 /// The number of each session's first request.
@@ -117,16 +117,16 @@ impl Plan {
 }
 
 impl ReservationPlan {
-    fn draw_term(&self, dice: &mut Dice) -> Term {
+    fn draw_duration(&self, dice: &mut Dice) -> Term {
         if dice.chance(self.long_terms) {
             *dice.pick(&[Term::Forever, Term::Ms(30_000), Term::Ms(86_400_000)])
         } else {
-            Term::Ms(dice.between(TERM_MS))
+            Term::Ms(dice.between(DURATION_MS))
         }
     }
 
     fn draw_take(&self, dice: &mut Dice, names: &[LockName]) -> Take {
-        let mut take = Take::new(vec![dice.pick(names).clone()], *dice.pick(&HOLDERS), self.draw_term(dice));
+        let mut take = Take::new(vec![dice.pick(names).clone()], *dice.pick(&HOLDERS), self.draw_duration(dice));
         take.wants_promise = dice.chance(600_000);
         take.pid = dice.number() as u32;
         if dice.chance(self.permits) {
@@ -177,7 +177,7 @@ impl ReservationPlan {
         let id = known.id;
         let owner = if dice.chance(100_000) { anybody } else { known.identity.as_str() };
         if dice.chance(self.extends) {
-            Some(self.asking(owner, ReservationCall::Extend { id, term: self.draw_term(dice) }))
+            Some(self.asking(owner, ReservationCall::Extend { id, term: self.draw_duration(dice) }))
         } else if dice.chance(self.frees) {
             Some(self.asking(owner, ReservationCall::Free { id }))
         } else if dice.chance(self.forces) {
@@ -233,7 +233,7 @@ impl Agent {
         Asking::Op(Op::OpenAs { open: OpenWith { open, options }, owner: self.owner.to_owned(), quota: None })
     }
 
-    fn hear(&mut self, answer: &CallAnswer) {
+    fn handle_answer(&mut self, answer: &CallAnswer) {
         match answer {
             CallAnswer::Opened(opened) => self.session = self.session.or(Some(opened.session)),
             CallAnswer::Reservation(ReservationAnswer::InUse { .. } | ReservationAnswer::Recorded) => {
@@ -291,15 +291,15 @@ impl World {
     fn free_long_reservation(&mut self, plan: &ReservationPlan) {
         let Some(machine) = self.invariants.ledger.reference().locks() else { return };
         let mut all = machine.reservations("", false, None).entries.into_iter();
-        if let Some(long) = all.find(|it| it.left_ms.is_none_or(|left_ms| left_ms > 2 * TERM_MS.1)) {
+        if let Some(long) = all.find(|it| it.left_ms.is_none_or(|left_ms| left_ms > 2 * DURATION_MS.1)) {
             self.call(Caller::Reserver(None), plan.asking(&long.identity, ReservationCall::Free { id: long.id }));
         }
     }
 
-    pub(super) fn reserver_hears(&mut self, nonce: Option<u64>, answer: CallAnswer) {
+    pub(super) fn on_reserver_answer(&mut self, nonce: Option<u64>, answer: CallAnswer) {
         let Reservers { agents, known } = &mut self.locks.reservers;
         for agent in agents.iter_mut().filter(|agent| Some(agent.nonce) == nonce) {
-            agent.hear(&answer);
+            agent.handle_answer(&answer);
         }
         if let CallAnswer::Reservation(ReservationAnswer::Reserved(reserved)) = answer {
             known.retain(|other| other.id != reserved.reservation.id);

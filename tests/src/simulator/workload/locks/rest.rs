@@ -7,11 +7,11 @@ use crate::simulator::invariants::{Check, Violation};
 use crate::simulator::world::{Event, World};
 
 /// Timeout for each of these steps, in µs. It is long enough for many users to take turns, each with a flush.
-const REST_BOUND_US: u64 = 90_000_000;
+const SETTLE_TIMEOUT_US: u64 = 90_000_000;
 
 impl World {
     /// Ends all faults in clients and their links.
-    pub(crate) fn make_clients_safe(&mut self) {
+    pub(crate) fn end_client_faults(&mut self) {
         self.locks.lines.calm = true;
         self.locks.rules.lift();
         for client in 0..self.locks.clients.len() {
@@ -19,12 +19,12 @@ impl World {
             let now = self.now;
             let it = &mut self.locks.clients[client];
             it.paused_until = 0;
-            it.clock.go_on(now);
+            it.clock.resume(now);
         }
     }
 
-    fn expect_rest(&mut self, what: &'static str, done: impl Fn(&World) -> bool) -> Check {
-        if self.run_until(self.now + REST_BOUND_US, done)? {
+    fn expect_settled(&mut self, what: &'static str, done: impl Fn(&World) -> bool) -> Check {
+        if self.run_until(self.now + SETTLE_TIMEOUT_US, done)? {
             return Ok(());
         }
         let members = self.describe();
@@ -34,13 +34,13 @@ impl World {
     }
 
     /// Waits for each of the final steps.
-    pub(crate) fn locks_come_to_rest(&mut self) -> Check {
+    pub(crate) fn settle_locks(&mut self) -> Check {
         let waiting: Vec<_> = self.waiting_users().collect();
-        self.expect_rest("all who waited have their lock", |world| {
+        self.expect_settled("all who waited have their lock", |world| {
             let still: Vec<_> = world.waiting_users().collect();
             !waiting.iter().any(|waiter| still.contains(waiter))
         })?;
-        self.expect_rest("all jobs get their permit, and leave none behind", |world| {
+        self.expect_settled("all jobs get their permit, and leave none behind", |world| {
             world.are_jobs_idle() && world.invariants.locks.permits.is_empty()
         })?;
         self.locks.probing = true;
@@ -50,12 +50,12 @@ impl World {
         }
         self.poke_users();
         let names = self.locks.names.len().min(self.plan.locks.probed_max);
-        self.expect_rest("every lock can be had again", |world| {
+        self.expect_settled("every lock can be had again", |world| {
             world.locks.clients.iter().all(|client| client.probed >= names)
         })?;
-        self.expect_rest("all recoveries end", |world| !world.invariants.locks.retained.awaits_recovery())?;
-        self.expect_rest("each session of a connection is renewed", World::companions_are_served)?;
-        self.expect_rest("the sessions of the dead end", |world| {
+        self.expect_settled("all recoveries end", |world| !world.invariants.locks.retained.awaits_recovery())?;
+        self.expect_settled("each session of a connection is renewed", World::companions_are_served)?;
+        self.expect_settled("the sessions of the dead end", |world| {
             let sessions = 1 + world.plan.locks.others.companions;
             let open = world.locks.clients.iter().filter_map(|client| client.session()).count();
             let machine = world.invariants.ledger.reference().locks();
@@ -67,12 +67,12 @@ impl World {
             let run = self.locks.clients[client].run;
             self.schedule(0, Event::Lock(LockEvent::Close(client, run)));
         }
-        self.expect_rest("a closed session leaves nothing", |world| {
+        self.expect_settled("a closed session leaves nothing", |world| {
             let machine = world.invariants.ledger.reference().locks();
             machine.is_none_or(|machine| machine.session_count() == 0 && machine.lock_count() == 0)
                 && world.locks.clients.iter().all(|client| client.is_down())
         })?;
-        self.expect_rest("every watcher gets the last changes", |world| {
+        self.expect_settled("every watcher gets the last changes", |world| {
             (0..world.locks.watchers.len()).all(|watcher| world.invariants.watcher_knows_all(watcher))
         })
     }

@@ -6,7 +6,7 @@ use lock_protocol::{Mail, Refusal, RenewedWaits, SessionNotices};
 use super::client::{Opened, State};
 use super::line::{LineId, Packet};
 use super::{ClientRun, LockEvent};
-use crate::simulator::invariants::{Check, is_paid};
+use crate::simulator::invariants::{Check, check_obligations};
 use crate::simulator::world::{Event, World};
 
 /// Delay in µs before retrying a hook that failed or found no lease.
@@ -33,13 +33,13 @@ impl World {
         }
     }
 
-    pub(super) fn on_packet_of_session(&mut self, client: usize, id: LineId, packet: Packet) -> Check {
+    pub(super) fn on_session_packet(&mut self, client: usize, id: LineId, packet: Packet) -> Check {
         let now = self.now;
         let it = &mut self.locks.clients[client];
         let clocks = it.clock.read(now);
         let State::Open(opened) = &mut it.state else { return Ok(()) };
         if opened.line != Some(id) {
-            return self.on_packet_of_pool(client, id, packet);
+            return self.on_pool_packet(client, id, packet);
         }
         let event = match packet {
             Packet::Status { view, .. } => ClerkEvent::Members(view),
@@ -56,14 +56,14 @@ impl World {
             Packet::Notices(Ok(ref notices)) => {
                 self.repeat_notice(id, &packet);
                 self.on_notices(client, notices.clone())?;
-                return self.client_goes_on(client);
+                return self.advance_client(client);
             }
             Packet::Notices(Err(refusal)) => ClerkEvent::Mail(Err(refusal)),
             Packet::End => ClerkEvent::Disconnected("the connection broke".to_owned()),
             _ => return Ok(()),
         };
         opened.session.on_event(clocks, event);
-        self.client_goes_on(client)
+        self.advance_client(client)
     }
 
     fn on_renewed(&mut self, client: usize, line: LineId, answer: Result<RenewedWaits, Refusal>) -> Check {
@@ -75,20 +75,20 @@ impl World {
         let renewed: Vec<_> = answers.filter_map(|(of, answer)| Some((*of, answer.as_ref().ok()?))).collect();
         let own = renewed.iter().filter(|(of, _)| *of == session.id());
         for (_, renewed) in own.clone().filter(|(_, renewed)| !renewed.more) {
-            conduct.has_only(&renewed.notices);
+            conduct.retain_revokes(&renewed.notices);
         }
         let notices: Vec<_> = own.flat_map(|(_, renewed)| renewed.notices.clone()).collect();
         let renewed: Vec<_> = renewed.into_iter().map(|(of, _)| of).collect();
         let is_renewed = renewed.contains(&session.id());
         self.answers_ok += u64::from(is_renewed);
-        let owed = self.invariants.owed(session, conduct, &notices, clocks.boot_ns);
+        let owed = self.invariants.expected_reactions(session, conduct, &notices, clocks.boot_ns);
         session.on_event(clocks, ClerkEvent::Renewed(answer));
-        is_paid(session, conduct, owed, Some(clocks.boot_ns))?;
+        check_obligations(session, conduct, owed, Some(clocks.boot_ns))?;
         if is_renewed {
             self.check_lease_of(client)?;
         }
-        self.companions_go_on(client, line, &renewed)?;
-        self.client_goes_on(client)
+        self.advance_companions(client, line, &renewed)?;
+        self.advance_client(client)
     }
 
     fn on_notices(&mut self, client: usize, all: Vec<SessionNotices>) -> Check {
@@ -101,9 +101,9 @@ impl World {
         if !notices.is_empty() {
             conduct.callback_is_alive();
         }
-        let owed = self.invariants.owed(session, conduct, &notices, clocks.boot_ns);
+        let owed = self.invariants.expected_reactions(session, conduct, &notices, clocks.boot_ns);
         session.on_event(clocks, ClerkEvent::Mail(Ok(Mail { notices: all, questions: Vec::new() })));
-        is_paid(session, conduct, owed, None)
+        check_obligations(session, conduct, owed, None)
     }
 
     pub(crate) fn on_client_time(&mut self, client: usize, run: ClientRun) -> Check {
@@ -117,7 +117,7 @@ impl World {
         }
         let clocks = it.clock.read(now);
         self.check_dead_guards(client)?;
-        self.client_goes_on(client)?;
+        self.advance_client(client)?;
         self.check_dead_guards(client)?;
         self.locks.clients[client].opened().map_or(Ok(()), |opened| opened.conduct.at_time(clocks))
     }
@@ -126,7 +126,7 @@ impl World {
         if self.locks.clients[client].run != run {
             return Ok(());
         }
-        self.client_goes_on(client)?;
+        self.advance_client(client)?;
         let fails = self.unsafe_now && self.dice.chance(self.plan.locks.flush_fails);
         let now = self.now;
         let it = &mut self.locks.clients[client];
@@ -142,7 +142,7 @@ impl World {
         }
         opened.conduct.flushed(call.name(), call.token());
         call.end(&opened.session, clocks);
-        self.client_goes_on(client)
+        self.advance_client(client)
     }
 
     pub(crate) fn on_close_client(&mut self, client: usize, run: ClientRun) -> Check {
@@ -154,7 +154,7 @@ impl World {
             let close = opened.session.close();
             opened.closing.get_or_insert_with(|| super::pending::Pending::new(close));
         }
-        self.client_goes_on(client)
+        self.advance_client(client)
     }
 
     pub(crate) fn abandon_client(&mut self, client: usize) -> Check {
@@ -164,13 +164,13 @@ impl World {
         if let Some(opened) = it.opened_mut() {
             opened.session.abandon(clocks);
         }
-        self.client_goes_on(client)
+        self.advance_client(client)
     }
 
     // ----- effects
 
     /// Lets the users, the close and the clerk make as much progress as they can, and schedules the next clock check.
-    pub(crate) fn client_goes_on(&mut self, client: usize) -> Check {
+    pub(crate) fn advance_client(&mut self, client: usize) -> Check {
         self.set_clocks(client);
         loop {
             let is_answered = self.poll_users(client)? | self.poll_jobs(client)?;
@@ -189,7 +189,7 @@ impl World {
                 self.on_client_effect(client, effect)?;
             }
         }
-        self.look_at_guards(client);
+        self.record_guards(client);
         self.check_answer_of(client)?;
         let now = self.now;
         let it = &mut self.locks.clients[client];
@@ -256,21 +256,21 @@ impl World {
             ClerkEffect::Submit { batch, submission } | ClerkEffect::SubmitTickets { batch, submission, .. } => {
                 let Opened { session, conduct, .. } = opened;
                 conduct.submits(session, &submission)?;
-                self.invariants.sets_are_of_what_was_given_back(session, conduct, &submission)?;
-                self.send_up(service, Packet::Submit(batch, submission, tickets));
+                self.invariants.sets_include_no_unflushed_lock(session, conduct, &submission)?;
+                self.send_to_member(service, Packet::Submit(batch, submission, tickets));
             }
             ClerkEffect::Attach(proofs) => {
                 if proofs.iter().any(|proof| proof.session == opened.session.id()) && opened.conduct.attaches() {
                     self.invariants.counters.hit("sessions attached again");
                 }
-                self.send_up(service, Packet::Attach(proofs));
+                self.send_to_member(service, Packet::Attach(proofs));
             }
             // The simulated members send notices without a fetch.
             ClerkEffect::Serve | ClerkEffect::FetchMail(_) => {}
-            ClerkEffect::Renew(keep_alives) => self.send_up(service, Packet::Renew(keep_alives)),
-            ClerkEffect::ListWaits(session) => self.send_up(service, Packet::ListWaits(session)),
-            ClerkEffect::Report(report) => self.send_up(service, Packet::Report(report)),
-            ClerkEffect::Close(session, end) => self.send_up(service, Packet::Close(session, end)),
+            ClerkEffect::Renew(keep_alives) => self.send_to_member(service, Packet::Renew(keep_alives)),
+            ClerkEffect::ListWaits(session) => self.send_to_member(service, Packet::ListWaits(session)),
+            ClerkEffect::Report(report) => self.send_to_member(service, Packet::Report(report)),
+            ClerkEffect::Close(session, end) => self.send_to_member(service, Packet::Close(session, end)),
             ClerkEffect::Pool(effect) => self.on_pool_effect(client, effect),
             ClerkEffect::AttachAt(socket, proofs) => {
                 let line = opened.pool.open[&socket];
@@ -291,12 +291,12 @@ impl World {
                 let kept = self.cancel_calls(line);
                 self.locks.clients[client].opened_mut().expect("it has a session").pool.open.insert(socket, kept);
             }
-            ClerkEffect::AskMembers => self.send_up(service, Packet::AskStatus),
+            ClerkEffect::AskMembers => self.send_to_member(service, Packet::AskStatus),
         }
         Ok(())
     }
 
-    fn send_up(&mut self, line: Option<LineId>, packet: Packet) {
+    fn send_to_member(&mut self, line: Option<LineId>, packet: Packet) {
         if let Some(line) = line {
             self.send_on(line, true, packet);
         }
@@ -306,12 +306,12 @@ impl World {
         if stage == Stage::Closed {
             self.invariants.counters.hit("sessions closed or abandoned");
         }
-        for line in self.locks.lines.open_of(|line| line.client == client && line.client_open) {
+        for line in self.locks.lines.open_lines_matching(|line| line.client == client && line.client_open) {
             self.close_at_client(line);
         }
         let run = self.locks.next_run();
         self.locks.clients[client].die(run);
-        self.look_at_guards(client);
+        self.record_guards(client);
         if !self.clients_rest {
             let away = self.dice.spread(self.plan.locks.away_us);
             self.schedule(away, Event::Lock(LockEvent::Start(client)));

@@ -20,7 +20,7 @@ const REMEMBERED_MAX: usize = 12;
 /// Locks that only strangers use.
 const OWN_NAMES: u64 = 12;
 /// The first of the single-use request numbers, for requests that are always rejected.
-const WASTED: u64 = 1 << 40;
+const FIRST_THROWAWAY_NUMBER: u64 = 1 << 40;
 
 /// A stranger.
 #[derive(Debug, Default)]
@@ -40,7 +40,7 @@ pub(crate) struct Stranger {
 
 impl Stranger {
     /// Number of sessions that it has requested.
-    pub(super) fn life(&self) -> u64 {
+    pub(super) fn sessions_requested(&self) -> u64 {
         self.life
     }
 
@@ -54,7 +54,7 @@ impl Stranger {
         self.sent.drain(..self.sent.len().saturating_sub(REMEMBERED_MAX));
     }
 
-    fn has(&mut self, name: &LockName, token: FencingToken) {
+    fn remember_grant(&mut self, name: &LockName, token: FencingToken) {
         self.held.push((name.clone(), token));
         self.held.drain(..self.held.len().saturating_sub(REMEMBERED_MAX));
     }
@@ -83,7 +83,7 @@ impl Stranger {
     }
 
     /// Turns some single-lock requests into lock set requests.
-    fn widen(&self, mut request: Request, dice: &mut Dice, chance: u64, names: &[LockName]) -> Request {
+    fn widen_to_lock_set(&self, mut request: Request, dice: &mut Dice, chance: u64, names: &[LockName]) -> Request {
         let is_new = request.number.0 == self.last_number && self.sent.iter().all(|it| it.number != request.number);
         if is_new && matches!(request.command, Command::Acquire { .. }) && dice.chance(chance) {
             request.command = Command::AcquireAll { set: draw_set(dice, names) };
@@ -137,8 +137,8 @@ impl World {
         self.schedule(wait, Event::Lock(LockEvent::Stranger(stranger)));
         let it = &mut self.locks.strangers[stranger];
         let Some(session) = it.session else { return self.stranger_opens(stranger) };
-        if self.meddles() {
-            return self.stranger_meddles(stranger, session);
+        if self.should_interfere() {
+            return self.stranger_interferes(stranger, session);
         }
         let it = &mut self.locks.strangers[stranger];
         let caller = Caller::Stranger(stranger, it.life);
@@ -148,17 +148,17 @@ impl World {
             1 => {
                 it.wasted += 1;
                 let command = Command::Acquire { name: draw_name(dice, &self.locks.names), mode: Mode::Shared };
-                Request { number: RequestNumber(WASTED + it.wasted), command }
+                Request { number: RequestNumber(FIRST_THROWAWAY_NUMBER + it.wasted), command }
             }
             _ => {
                 let request = it.draw(dice, &self.locks.names);
-                it.widen(request, &mut self.feature_dice, self.plan.locks.features.sets, &self.locks.names)
+                it.widen_to_lock_set(request, &mut self.feature_dice, self.plan.locks.features.sets, &self.locks.names)
             }
         };
         if dice.chance(200_000) {
             it.floor = it.last_number.saturating_sub(dice.below(6)).max(it.floor);
         }
-        if request.number.0 < WASTED {
+        if request.number.0 < FIRST_THROWAWAY_NUMBER {
             it.remember(request.clone());
         }
         let times = if dice.chance(3_000) { SUBMISSION_MAX_REQUESTS + 1 } else { 1 };
@@ -182,7 +182,7 @@ impl World {
         let caller = Caller::Stranger(stranger, it.life);
         let nonce = it.nonce;
         let open = Open { nonce, lease_ms, identity };
-        let op = if self.meddles() {
+        let op = if self.should_interfere() {
             let options = self.feature_dice.pick(&self.plan.locks.features.options).clone();
             Op::OpenWith(OpenWith { open, options })
         } else {
@@ -191,7 +191,7 @@ impl World {
         self.call(caller, Asking::Op(op));
     }
 
-    pub(super) fn stranger_hears(
+    pub(super) fn on_stranger_answer(
         &mut self,
         stranger: usize,
         life: u64,
@@ -216,7 +216,7 @@ impl World {
                         | Outcome::AlreadyHeld { token, .. }
                         | Outcome::Released { requeued: Some(Requeued::Granted { token, .. }) } => {
                             for name in request.command.names() {
-                                it.has(name, token);
+                                it.remember_grant(name, token);
                             }
                         }
                         Outcome::SessionGone => it.session = None,

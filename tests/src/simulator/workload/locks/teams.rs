@@ -18,7 +18,7 @@ const YEAR_US: u64 = 31_556_952_000_000;
 /// The correct wall-clock time at the start of a run, in µs since 1970.
 const TODAY_US: u64 = 56 * YEAR_US;
 /// Readings from incorrect clocks: 1970, 2100, 9999, and times around the limit of a raise.
-const WRONG_US: [u64; 6] = [0, 130 * YEAR_US, 8029 * YEAR_US, (1 << 52) - 1, 1 << 52, u64::MAX];
+const WRONG_CLOCKS_US: [u64; 6] = [0, 130 * YEAR_US, 8029 * YEAR_US, (1 << 52) - 1, 1 << 52, u64::MAX];
 
 /// Drawn once per run from its own random source. Probabilities are per million.
 #[derive(Clone, Debug)]
@@ -149,7 +149,7 @@ impl World {
     pub(super) fn raise_tokens(&mut self) {
         let dice = &mut self.feature_dice;
         let floor = if dice.chance(MILLION / 4) {
-            *dice.pick(&WRONG_US)
+            *dice.pick(&WRONG_CLOCKS_US)
         } else {
             TODAY_US + self.now - dice.spread((1, 60_000_000))
         };

@@ -18,11 +18,11 @@ use crate::simulator::plan::Plan;
 use crate::simulator::world::World;
 
 /// Chance that a user transfers or claims a lock when it can, per million.
-const CHANCE: u64 = 400_000;
+const TRANSFER_CHANCE: u64 = 400_000;
 const FAULT_EVERY_US: (u64, u64) = (100_000, 2_000_000);
 const WITHIN_MS: (u64, u64) = (100, 1_500);
 /// How many of the most recent tickets users choose from.
-const RECENT: usize = 2;
+const RECENT_TICKETS: usize = 2;
 
 /// What the users have done with tickets, as recorded by their futures.
 #[derive(Clone, Debug, Default)]
@@ -62,7 +62,7 @@ impl Plan {
 
 impl World {
     fn uses_ticket(&mut self) -> bool {
-        self.plan.locks.has_transfers && self.unsafe_now && self.feature_dice.chance(CHANCE)
+        self.plan.locks.has_transfers && self.unsafe_now && self.feature_dice.chance(TRANSFER_CHANCE)
     }
 
     /// Randomly starts transferring the user's guard. Returns false if the user keeps it.
@@ -97,7 +97,7 @@ impl World {
     /// Randomly claims a recent ticket.
     pub(super) fn draw_claim(&mut self, client: usize) -> Option<PendingGuards> {
         let tickets = self.uses_ticket().then(|| self.locks.tickets.clone())?;
-        let (ticket, from) = tickets.lock().issued.iter().nth_back(self.feature_dice.index(RECENT))?.clone();
+        let (ticket, from) = tickets.lock().issued.iter().nth_back(self.feature_dice.index(RECENT_TICKETS))?.clone();
         let claim = self.locks.clients[client].opened()?.session.claim(&ticket);
         let index = tickets.lock().claims.len();
         tickets.lock().claims.push((ticket.name().clone(), Claim { from, called: self.now, token: None }));
@@ -110,7 +110,7 @@ impl World {
 
     /// Turns some of a stranger's requests into transfers and claims. The request number decides, so retries are
     /// identical.
-    pub(super) fn tickets_of_stranger(&self, submission: &Submission) -> Vec<(RequestNumber, TicketUse)> {
+    pub(super) fn stranger_ticket_uses(&self, submission: &Submission) -> Vec<(RequestNumber, TicketUse)> {
         let ticket = |Request { number, command }: &Request| {
             let secret = TicketSecret([u8::from(number.0.is_multiple_of(5)); 16]);
             match command {

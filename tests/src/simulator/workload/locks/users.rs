@@ -13,7 +13,7 @@ use crate::simulator::invariants::lock_guards::Sight;
 use crate::simulator::world::{Event, World};
 
 /// Delay after a rejected acquire, in µs.
-const REFUSED_PAUSE_US: u64 = 10_000;
+const REJECTION_DELAY_US: u64 = 10_000;
 
 /// A local user.
 #[derive(Debug, Default)]
@@ -110,7 +110,7 @@ impl World {
         it.users.get_mut(user).filter(|user| known && user.attempt == attempt)
     }
 
-    pub(super) fn user_later(&mut self, client: usize, user: usize, wait: u64) {
+    pub(super) fn schedule_user(&mut self, client: usize, user: usize, wait: u64) {
         let it = &self.locks.clients[client];
         let run = it.run;
         let attempt = it.users[user].attempt;
@@ -122,13 +122,13 @@ impl World {
             return Ok(());
         }
         self.set_clocks(client);
-        self.look_at_guards(client);
+        self.record_guards(client);
         match &self.locks.clients[client].users[user].state {
-            UserState::Idle => self.user_wants(client, user),
+            UserState::Idle => self.user_requests_locks(client, user),
             UserState::Waits(_) => Ok(()),
             UserState::Has(held) => match held.stage {
                 Stage::Begins => {
-                    self.user_begins(client, user);
+                    self.user_enters_section(client, user);
                     Ok(())
                 }
                 Stage::Holds => self.user_acts(client, user),
@@ -155,11 +155,11 @@ impl World {
         Some(set_of_one(&name, mode))
     }
 
-    fn user_wants(&mut self, client: usize, user: usize) -> Check {
+    fn user_requests_locks(&mut self, client: usize, user: usize) -> Check {
         if let Some(claim) = self.draw_claim(client) {
             self.locks.clients[client].users[user].attempt += 1;
             self.user_waits(client, user, claim);
-            return self.client_goes_on(client);
+            return self.advance_client(client);
         }
         let Some(set) = self.draw_locks(client, user) else { return Ok(()) };
         let it = &mut self.locks.clients[client];
@@ -181,11 +181,11 @@ impl World {
                 if answer.is_some() {
                     self.invariants.counters.hit("locks had from the cache");
                 }
-                self.user_is_answered(client, user, answer)?;
+                self.on_user_answer(client, user, answer)?;
             }
             None => self.user_waits(client, user, pending),
         }
-        self.client_goes_on(client)
+        self.advance_client(client)
     }
 
     /// Makes the user wait, possibly with a timeout.
@@ -207,17 +207,17 @@ impl World {
             let UserState::Waits(pending) = &mut self.locks.clients[client].users[user].state else { continue };
             if let Some(answer) = pending.poll() {
                 is_answered = true;
-                self.user_is_answered(client, user, answer)?;
+                self.on_user_answer(client, user, answer)?;
             }
         }
         Ok(is_answered)
     }
 
-    fn user_is_answered(&mut self, client: usize, user: usize, answer: Option<Vec<LockGuard>>) -> Check {
+    fn on_user_answer(&mut self, client: usize, user: usize, answer: Option<Vec<LockGuard>>) -> Check {
         match answer {
-            Some(guards) => self.user_has(client, user, guards),
+            Some(guards) => self.user_receives_guards(client, user, guards),
             None => {
-                self.user_rests(client, user, REFUSED_PAUSE_US);
+                self.user_rests(client, user, REJECTION_DELAY_US);
                 Ok(())
             }
         }
@@ -230,7 +230,7 @@ impl World {
         // Dropping a guard or a future has side effects on the client.
         drop(std::mem::take(&mut it.state));
         let wait = self.dice.between(self.plan.locks.think_us);
-        self.user_later(client, user, wait + pause_us);
+        self.schedule_user(client, user, wait + pause_us);
     }
 
     pub(crate) fn on_give_up(&mut self, client: usize, run: ClientRun, user: usize, attempt: u64) -> Check {
@@ -241,10 +241,10 @@ impl World {
         let wants_set = self.locks.clients[client].users[user].wants_set;
         self.invariants.counters.hit(if wants_set { "sets given up" } else { "acquires given up" });
         self.user_rests(client, user, 0);
-        self.client_goes_on(client)
+        self.advance_client(client)
     }
 
-    pub(super) fn user_has(&mut self, client: usize, user: usize, mut guards: Vec<LockGuard>) -> Check {
+    pub(super) fn user_receives_guards(&mut self, client: usize, user: usize, mut guards: Vec<LockGuard>) -> Check {
         for guard in &mut guards {
             guard.set_outage_grace(self.plan.locks.grace(self.now));
         }
@@ -254,7 +254,7 @@ impl World {
         let grants: Vec<_> =
             guards.iter().map(|guard| (guard.name().clone(), SimulatedClient::key_of(guard))).collect();
         self.locks.clients[client].users[user].state = UserState::Has(Held::new(guards, Stage::Begins));
-        self.user_later(client, user, 0);
+        self.schedule_user(client, user, 0);
         self.plan_lapse(client);
         for (name, grant) in grants {
             if let Some(opened) = self.locks.clients[client].opened_mut() {
@@ -288,7 +288,7 @@ impl World {
     }
 
     /// The user reads what a single exclusive lock protects, or merely holds its locks.
-    fn user_begins(&mut self, client: usize, user: usize) {
+    fn user_enters_section(&mut self, client: usize, user: usize) {
         let uses = self.dice.chance(self.plan.locks.uses_vault);
         let hold = self.dice.spread((self.plan.locks.hold_us.0.max(1), self.plan.locks.hold_us.1));
         let it = &mut self.locks.clients[client];
@@ -301,11 +301,11 @@ impl World {
                 let name = guard.name().clone();
                 let token = guard.token();
                 held.stage = Stage::Reads;
-                self.ask_vault(Ask { client, run, user, attempt, name, session, token, write: None });
+                self.send_to_vault(Ask { client, run, user, attempt, name, session, token, write: None });
             }
             _ => {
                 held.stage = Stage::Holds;
-                self.user_later(client, user, hold);
+                self.schedule_user(client, user, hold);
             }
         }
     }
@@ -317,7 +317,7 @@ impl World {
         held.read = if held.stage == Stage::Reads { value } else { None };
         held.stage = Stage::Holds;
         let wait = if held.read.is_some() { hold } else { 0 };
-        self.user_later(ask.client, ask.user, wait);
+        self.schedule_user(ask.client, ask.user, wait);
     }
 
     /// The user checks its guards, and then writes, changes their mode, or drops them.
@@ -331,7 +331,7 @@ impl World {
         let is_valid = held.is_valid();
         // Most suspended users wait for their confirmation.
         if !is_valid && !attempt.is_multiple_of(4) && !held.guards.iter().any(|held| held.guard.is_lost()) {
-            self.user_later(client, user, self.plan.locks.lease_ms * 100);
+            self.schedule_user(client, user, self.plan.locks.lease_ms * 100);
             return Ok(());
         }
         if let Some(value) = held.read.take()
@@ -341,14 +341,14 @@ impl World {
             let name = guard.name().clone();
             let token = guard.token();
             held.stage = Stage::Writes;
-            self.ask_vault(Ask { client, run, user, attempt, name, session, token, write: Some(value + 1) });
+            self.send_to_vault(Ask { client, run, user, attempt, name, session, token, write: Some(value + 1) });
             return Ok(());
         }
         if !is_valid {
             self.invariants.counters.hit("guards found dead by their users");
         }
         if self.user_transfers(client, user) || self.user_changes_mode(client, user)? {
-            return self.client_goes_on(client);
+            return self.advance_client(client);
         }
         if self.locks.probing && user == 0 && is_valid {
             let it = &mut self.locks.clients[client];
@@ -357,7 +357,7 @@ impl World {
             it.probed += usize::from(it.users[user].guards().any(is_next));
         }
         self.user_rests(client, user, 0);
-        self.client_goes_on(client)
+        self.advance_client(client)
     }
 }
 

@@ -54,7 +54,7 @@ pub(crate) enum VaultEvent {
 
 impl World {
     /// Called when a user decides to send a request, which is sent a moment later.
-    pub(crate) fn ask_vault(&mut self, ask: Ask) {
+    pub(crate) fn send_to_vault(&mut self, ask: Ask) {
         let descheduled = self.unsafe_now && self.dice.chance(30_000);
         let longest = self.plan.locks.lease_ms * 3_000;
         let moment = if descheduled { self.dice.spread((1_000, longest)) } else { self.dice.below(300) };
@@ -72,7 +72,7 @@ impl World {
                 }
             }
             VaultEvent::Arrive { ask } => {
-                let value = self.vault_takes(&ask)?;
+                let value = self.handle_vault_request(&ask)?;
                 let delay = self.dice.between(self.plan.locks.delay_us);
                 let event = VaultEvent::Answer { client: ask.client, ask, value };
                 self.schedule(delay, Event::Lock(LockEvent::Vault(event)));
@@ -82,7 +82,7 @@ impl World {
         Ok(())
     }
 
-    fn vault_takes(&mut self, ask: &Ask) -> Result<Option<u64>, Violation> {
+    fn handle_vault_request(&mut self, ask: &Ask) -> Result<Option<u64>, Violation> {
         let Some(vault) = self.locks.vaults.get_mut(&ask.name) else { return Ok(None) };
         let note = [20, ask.token.0, vault.value];
         self.trace.note(self.now, note, || format!("  the store of {} is asked: {ask:?}", ask.name));

@@ -11,13 +11,13 @@ use rsm::Rejection;
 
 use super::LockEvent;
 use super::calls::{Asking, CallAnswer, CallId, Caller};
-use super::handlers::Asked;
+use super::handlers::CommandOrigin;
 use crate::simulator::dice::Dice;
 use crate::simulator::invariants::Check;
 use crate::simulator::world::{Event, World};
 
 /// Interval between a watcher's requests after the faults, in µs. By then, no answer takes this long.
-const CALM_ASK_US: u64 = 200_000;
+const CALM_POLL_INTERVAL_US: u64 = 200_000;
 /// Maximum number of grants that a watcher remembers.
 const REMEMBERED_MAX: usize = 8;
 
@@ -77,8 +77,11 @@ impl Watcher {
 impl World {
     /// Sends a watcher's request, and schedules the next one.
     pub(super) fn on_watcher(&mut self, watcher: usize) {
-        let wait =
-            if self.unsafe_now { self.feature_dice.spread(self.plan.locks.watches.ask_every_us) } else { CALM_ASK_US };
+        let wait = if self.unsafe_now {
+            self.feature_dice.spread(self.plan.locks.watches.ask_every_us)
+        } else {
+            CALM_POLL_INTERVAL_US
+        };
         self.schedule(wait, Event::Lock(LockEvent::Watcher(watcher)));
         let publishes = self.plan.locks.watches.publishes;
         if self.unsafe_now && self.feature_dice.chance(publishes) && self.publish(watcher) {
@@ -107,7 +110,7 @@ impl World {
             // As in the server, a no-op is executed before the page is read.
             WatchQuestion::Read(read) => {
                 let barrier = Op::Read(Query::Kept { after: None, limit: 1 }).encode();
-                self.submit_command(index, barrier, false, Asked::Page(call, read));
+                self.submit_command(index, barrier, false, CommandOrigin::Page(call, read));
             }
             WatchQuestion::Fetch(fetch) => {
                 let now = self.now;
@@ -154,7 +157,7 @@ impl World {
     }
 
     /// Delivers the answer to a watcher's request. Answers to earlier requests are ignored.
-    pub(super) fn watcher_hears(
+    pub(super) fn on_watcher_answer(
         &mut self,
         watcher: usize,
         question: u64,
@@ -175,7 +178,7 @@ impl World {
         }
         while let Some(event) = self.locks.watchers[watcher].watching.next_event() {
             self.locks.watchers[watcher].remember(&event);
-            self.invariants.watcher_is_told(watcher, &event)?;
+            self.invariants.check_watch_event(watcher, &event)?;
         }
         Ok(())
     }

@@ -25,7 +25,7 @@ use tokio::task::AbortHandle;
 use wire::{Connection, Endpoint, Listener, Welcome};
 
 /// How long a force-released lock stays blocked, regardless of the lease.
-const FORCED_BLOCKED: Duration = Duration::from_secs(1);
+const FORCE_RELEASE_DELAY: Duration = Duration::from_secs(1);
 
 /// Maximum calls in flight on one connection. Further calls are rejected.
 const CALLS_MAX: usize = 256;

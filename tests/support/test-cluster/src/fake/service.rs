@@ -19,7 +19,7 @@ use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 
 use super::table::Entry;
-use super::{Control, FORCED_BLOCKED};
+use super::{Control, FORCE_RELEASE_DELAY};
 
 #[derive(Clone)]
 pub(super) struct Server {
@@ -46,7 +46,7 @@ impl Server {
         if self.control.freeze.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;
         }
-        if self.control.table.lock().on_time() {
+        if self.control.table.lock().grant_unblocked_locks() {
             self.control.notify_all();
         }
         let table = self.control.table.lock();
@@ -318,10 +318,10 @@ impl LockService for Server {
         let ended = {
             let mut table = self.control.table.lock();
             let Some(entry) = table.locks.get_mut(&force.name) else { return Ok(Vec::new()) };
-            entry.force(|token| token == force.token, if force.now { Duration::ZERO } else { FORCED_BLOCKED })
+            entry.force(|token| token == force.token, if force.now { Duration::ZERO } else { FORCE_RELEASE_DELAY })
         };
         self.control.notify_all();
-        let withheld_ms = (!force.now).then_some(FORCED_BLOCKED.as_millis() as u64);
+        let withheld_ms = (!force.now).then_some(FORCE_RELEASE_DELAY.as_millis() as u64);
         Ok(ended.into_iter().map(|session| ForcedGrant { session, withheld_ms }).collect())
     }
 

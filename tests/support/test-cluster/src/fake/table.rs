@@ -197,7 +197,7 @@ impl Table {
     }
 
     /// Grants the locks that are no longer blocked. Returns whether there were any.
-    pub(super) fn on_time(&mut self) -> bool {
+    pub(super) fn grant_unblocked_locks(&mut self) -> bool {
         let before = self.ops;
         let forced = self.locks.iter().filter(|(_, entry)| !entry.forced.is_empty());
         for name in forced.map(|(name, _)| name.clone()).collect::<Vec<_>>() {

@@ -165,7 +165,7 @@ fn the_check_reports_wrong_counts_and_parts_without_an_inode() {
 
 proptest! {
     #[test]
-    fn rows_behave_like_one_map(steps in prop::collection::vec((0..12_u8, 0..12_u8, 0..6_u8), 1..40)) {
+    fn layered_rows_behave_like_a_single_map(steps in prop::collection::vec((0..12_u8, 0..12_u8, 0..6_u8), 1..40)) {
         let mut rows = Rows::default();
         let mut expected = Table::default();
         let mut durable = Table::default();

@@ -316,7 +316,7 @@ fn no_line_is_lost_or_overwritten() {
 }
 
 #[test]
-fn injected_bugs_are_noticed() {
+fn injected_bugs_are_caught() {
     for bug in [Bug::ForgetsReaders, Bug::ReplaysTwice] {
         let is_noticed = (0..2000).any(|seed| run(seed, Some(bug)).is_err());
         assert!(is_noticed, "{bug:?}");

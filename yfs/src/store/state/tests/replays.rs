@@ -19,7 +19,7 @@ fn after_removal() -> (Script, MountId) {
 }
 
 #[test]
-fn the_number_of_executed_records_survives_a_checkpoint_but_not_the_lock_service() {
+fn the_executed_record_count_survives_a_checkpoint_but_not_a_new_lock_service() {
     let (mut script, mount) = after_removal();
     let saved = Saved::new(script.op, script.store.head(), script.store.image()).encode();
     assert_eq!((saved[0], &Saved::decode(&saved).expect("decoded").head()), (4, script.store.head()));
@@ -31,7 +31,7 @@ fn the_number_of_executed_records_survives_a_checkpoint_but_not_the_lock_service
 }
 
 #[test]
-fn a_change_of_a_removed_file_ends_a_replay_unless_the_file_had_no_name() {
+fn a_change_to_a_removed_file_stops_a_replay_unless_the_file_was_already_unlinked() {
     let is_refused = |links| {
         let (mut script, _) = after_removal();
         let [rival, mount] = [2, 3].map(|session| script.join(session));
@@ -50,7 +50,7 @@ fn stored_locks(script: &Script) -> Ranges {
 }
 
 /// Whether a mount gets its lock on byte 0 back, after a rival has locked and unlocked a byte.
-fn takes_back(is_confirmed: bool, rival_byte: Option<u64>) -> bool {
+fn can_reclaim_lock(is_confirmed: bool, rival_byte: Option<u64>) -> bool {
     let (mut script, _) = after_removal();
     let [ended, rival, next] = [2, 3, 4].map(|session| script.join(session));
     let owner = |mount| Owner { mount, kind: Kind::Range, number: 1 };
@@ -69,12 +69,12 @@ fn takes_back(is_confirmed: bool, rival_byte: Option<u64>) -> bool {
         script.commit(rival, 1, list(3, ranges)).expect("unlocked");
     }
     (is_confirmed || script.commit(next, 1, own).is_ok())
-        && stored_locks(&script).taken_back(&[owner(ended)], next).is_some()
+        && stored_locks(&script).with_locks_adopted(&[owner(ended)], next).is_some()
 }
 
 #[test]
-fn y14_a_file_lock_is_not_taken_back_after_another_mount_has_had_it() {
+fn y14_a_file_lock_is_not_reclaimed_after_another_mount_has_held_it() {
     let outcomes =
-        [true, false].map(|is_confirmed| [None, Some(1), Some(0)].map(|byte| takes_back(is_confirmed, byte)));
+        [true, false].map(|is_confirmed| [None, Some(1), Some(0)].map(|byte| can_reclaim_lock(is_confirmed, byte)));
     assert_eq!(outcomes, [[true, true, false], [true, false, false]]);
 }

@@ -47,7 +47,7 @@ fn y1_a_repeated_commit_has_no_effect_and_a_later_one_waits_for_it() {
 }
 
 #[test]
-fn y2_a_change_under_an_old_lock_is_refused_after_another_mount_has_read_the_file() {
+fn y2_a_change_under_a_stale_lock_is_rejected_after_another_mount_has_read_the_file() {
     let (mut script, slow) = with_file();
     let other = script.join(2);
     script.run(&Command::Claim { mount: other, locks: vec![(FILE, 9)] }).expect("registered");
@@ -65,7 +65,7 @@ fn y3_a_removed_mount_changes_nothing() {
 }
 
 #[test]
-fn y4_a_file_without_a_name_exists_until_the_last_mount_has_closed_it() {
+fn y4_an_unlinked_file_exists_until_the_last_mount_closes_it() {
     let (mut script, first) = with_file();
     let second = script.join(2);
     let note = |change| vec![record(&[], vec![change])];
@@ -89,7 +89,7 @@ fn y4_a_file_that_one_record_unlinks_and_opens_keeps_its_data() {
 }
 
 #[test]
-fn a_change_of_a_file_that_was_just_removed_has_no_effect() {
+fn a_change_to_a_just_removed_file_has_no_effect() {
     let (mut script, mount) = with_file();
     script.commit(mount, 2, vec![record(&[(FILE, 5)], vec![Change::Update(FILE, file(0))])]).expect("removed");
     script.commit(mount, 3, vec![record(&[(FILE, 5)], vec![write(FILE, b"late")])]).expect("ignored");
@@ -163,7 +163,7 @@ fn blocks_in_the_database_and_in_mostly_unused_extents_are_untidy() {
     let (mut script, mount) = with_file();
     let mut untidy_after = |changes: Vec<Change>| {
         drop(records::make(&mut script.store.image, record(&[(FILE, 5)], changes), 0));
-        space::untidy(script.store.image(), FILE, 0)
+        space::untidy_pieces(script.store.image(), FILE, 0)
     };
     let refer =
         Change::Refer { ino: FILE, first: 0, count: 30, extent: ExtentId { mount, number: 1 }, copies: Vec::new() };
@@ -178,7 +178,7 @@ fn blocks_in_the_database_and_in_mostly_unused_extents_are_untidy() {
 }
 
 #[test]
-fn mounts_of_another_lock_service_are_refused_while_old_ones_exist_and_their_locks_are_newer() {
+fn a_new_lock_service_is_rejected_until_old_mounts_are_gone_and_then_its_locks_count_as_newer() {
     let (mut script, _) = with_file();
     let join = |session| Command::Join(Join { locks: 8, session, place: Place::default(), time: Time::default() });
     assert_eq!(script.run(&join(1)), Err(Denial::OtherLocks));
@@ -190,7 +190,7 @@ fn mounts_of_another_lock_service_are_refused_while_old_ones_exist_and_their_loc
 }
 
 #[test]
-fn a_snapshot_in_parts_shows_the_state_at_its_begin() {
+fn a_multipart_snapshot_shows_the_state_when_it_began() {
     let (mut script, mount) = with_file();
     let before = script.store.snapshot();
     let mut part = script.store.begin_snapshot(1);
@@ -208,7 +208,7 @@ fn a_snapshot_in_parts_shows_the_state_at_its_begin() {
 }
 
 #[test]
-fn a_window_with_the_most_patches_can_be_read() {
+fn a_window_with_the_maximum_number_of_patches_can_be_read() {
     let (mut script, mount) = with_file();
     let mut patches = Patches::default();
     for offset in (0..BLOCK_BYTES).step_by(2) {
@@ -228,7 +228,7 @@ proptest! {
 
     /// Writes and clears have the same effect on blocks as on a plain byte string.
     #[test]
-    fn blocks_behave_like_one_string(edits in prop::collection::vec((0..3 * BLOCK_BYTES, 1..BLOCK_BYTES, any::<bool>()), 1..12)) {
+    fn blocks_behave_like_a_flat_byte_array(edits in prop::collection::vec((0..3 * BLOCK_BYTES, 1..BLOCK_BYTES, any::<bool>()), 1..12)) {
         let (mut script, mount) = with_file();
         let mut expected = vec![0; 5 * BLOCK_BYTES];
         for (number, (start, length, clears)) in (2..).zip(edits) {
@@ -260,7 +260,7 @@ proptest! {
 
     /// The same on top of an extent, which stays in use exactly as long as a block needs it.
     #[test]
-    fn patches_behave_like_one_string(edits in prop::collection::vec((0..16_usize, 1..7_usize, any::<bool>()), 1..30)) {
+    fn patches_behave_like_a_flat_byte_array(edits in prop::collection::vec((0..16_usize, 1..7_usize, any::<bool>()), 1..30)) {
         const STEP: usize = BLOCK_BYTES / 4;
         let (mut script, mount) = with_file();
         let image = &mut script.store.image;
@@ -288,7 +288,7 @@ proptest! {
                 let bytes = match block {
                     Block::Here(bytes) => bytes.to_vec(),
                     Block::In(..) => under.to_vec(),
-                    Block::Patched(patched) => patched.patches.over(under).into(),
+                    Block::Patched(patched) => patched.patches.apply_to(under).into(),
                 };
                 whole[*number as usize * BLOCK_BYTES..][..bytes.len()].copy_from_slice(&bytes);
             }
@@ -338,7 +338,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_have_an_answer_or_stop_the_member_and_are_refused_from_clients(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_get_an_answer_or_stop_the_member_and_are_rejected_from_clients(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         let (mut script, _) = with_file();
         let answer = script.store.apply(100, &bytes);
         let has_answer = postcard::from_bytes::<Result<Done, Denial>>(&answer).is_ok();

@@ -62,7 +62,7 @@ impl Client {
     }
 
     /// The users that hold the lock, or may not know yet that they lost it.
-    fn acting(&self) -> impl Iterator<Item = Mode> {
+    fn active_users(&self) -> impl Iterator<Item = Mode> {
         self.users.iter().filter(|user| user.1 == self.lock.term()).map(|user| user.0)
     }
 }
@@ -139,16 +139,17 @@ impl World {
                 let forced = self.server.forced.contains(&(at, token.0));
                 assert!(forced || held.is_some_and(|held| held.2.covers(*mode)), "a user without a grant");
             }
-            let users: Vec<Mode> = client.acting().collect();
+            let users: Vec<Mode> = client.active_users().collect();
             assert!(users.len() < 2 || users.iter().all(|mode| *mode == Mode::Shared), "local users conflict");
             for (other, client) in self.clients.iter().enumerate().skip(at + 1) {
-                let conflict = client.acting().any(|mode| users.iter().any(|user| !mode.is_compatible_with(*user)));
+                let conflict =
+                    client.active_users().any(|mode| users.iter().any(|user| !mode.is_compatible_with(*user)));
                 assert!(!conflict, "clients {at} and {other} both use the lock");
             }
         }
     }
 
-    fn ask(&mut self, at: usize) {
+    fn start_acquire(&mut self, at: usize) {
         let mode = if self.random.index(2) == 0 { Mode::Shared } else { Mode::Exclusive };
         let client = &mut self.clients[at];
         let waiter = self.asked;
@@ -198,7 +199,7 @@ impl World {
         self.step(at, |lock, step| lock.end_uncached(term, token, step));
         self.finish_flush(at);
         self.send(at);
-        self.ask(at);
+        self.start_acquire(at);
         self.send(at);
         // The newest message is probably that acquire.
         if self.random.index(2) == 0 && !self.messages.is_empty() {
@@ -286,7 +287,7 @@ impl World {
         self.now_ns += 500_000;
         let at = self.random.index(CLIENTS);
         match self.random.index(100) {
-            0..15 => self.ask(at),
+            0..15 => self.start_acquire(at),
             15..20 => self.leave(at),
             20..38 => self.end_user(at),
             38..48 => self.finish_flush(at),
@@ -323,7 +324,7 @@ impl World {
     }
 
     /// Runs with no new users and no lost messages, while every user leaves. Every waiter must then be served.
-    fn come_to_rest(&mut self, seed: u64) {
+    fn run_until_quiescent(&mut self, seed: u64) {
         for at in 0..CLIENTS {
             if !self.clients[at].live {
                 self.suspend_or_resume(at);
@@ -359,14 +360,14 @@ impl World {
 }
 
 #[test]
-fn users_never_conflict_and_every_waiter_is_served_in_the_end() {
+fn users_never_conflict_and_every_waiter_is_eventually_served() {
     let mut overtaking = 0;
     for seed in 1..=SEEDS {
         let mut world = World::new(seed);
         for _ in 0..STEPS {
             world.random_step();
         }
-        world.come_to_rest(seed);
+        world.run_until_quiescent(seed);
         overtaking += world.overtaking;
     }
     assert!(overtaking >= 50, "only {overtaking} acquires have overtaken a release");

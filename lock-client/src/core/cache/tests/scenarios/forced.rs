@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn l23_the_end_of_a_grant_by_force_is_confirmed_without_a_flush_when_its_guard_is_dropped() {
+fn l23_a_forced_release_is_confirmed_without_a_flush_when_the_guard_is_dropped() {
     let mut script = Script::cached(Exclusive, 5);
     script.lock.start_cached(Exclusive, 0, 2).expect("it is cached");
     script.force(5);
@@ -24,7 +24,7 @@ fn l23_the_end_of_a_grant_by_force_is_confirmed_without_a_flush_when_its_guard_i
 }
 
 #[test]
-fn l23_the_end_of_a_grant_by_force_is_confirmed_after_the_last_shared_guard_is_dropped() {
+fn l23_a_forced_release_is_confirmed_after_the_last_shared_guard_is_dropped() {
     let mut script = Script::cached(Shared, 5);
     for _ in 0..2 {
         script.lock.start_cached(Shared, 0, 2).expect("it is cached");
@@ -57,7 +57,7 @@ fn l23_a_guard_that_is_never_dropped_delays_the_confirmation_until_its_former_de
 }
 
 #[test]
-fn l23_the_end_of_a_grant_by_force_is_confirmed_after_its_hook_has_stopped() {
+fn l23_a_forced_release_is_confirmed_after_the_hook_has_stopped() {
     let mut script = Script::cached(Exclusive, 5);
     script.revoke(5, None);
     script.flush();
@@ -75,7 +75,7 @@ fn l23_the_end_of_a_grant_by_force_is_confirmed_after_its_hook_has_stopped() {
 }
 
 #[test]
-fn l23_a_close_waits_for_the_hook_of_a_grant_ended_by_force_but_not_for_its_guards() {
+fn l23_close_waits_for_the_hook_of_a_force_released_grant_but_not_for_its_guards() {
     let mut script = Script::cached(Exclusive, 5);
     script.revoke(5, None);
     script.flush();
@@ -94,7 +94,7 @@ fn l23_a_close_waits_for_the_hook_of_a_grant_ended_by_force_but_not_for_its_guar
 }
 
 #[test]
-fn l23_a_forced_end_that_arrives_before_its_grant_is_confirmed_and_the_grant_is_not_used() {
+fn l23_a_forced_release_that_arrives_before_its_grant_is_confirmed_and_the_grant_is_not_used() {
     let mut script = Script::new();
     script.wait('a', Exclusive);
     let (number, _) = script.sent_one();
@@ -109,7 +109,7 @@ fn l23_a_forced_end_that_arrives_before_its_grant_is_confirmed_and_the_grant_is_
 }
 
 #[test]
-fn l23_a_queued_acquire_whose_grant_was_ended_by_force_is_asked_about_at_once() {
+fn l23_a_queued_acquire_whose_grant_was_force_released_is_queried_immediately() {
     let mut script = Script::new();
     script.wait('a', Exclusive);
     let (number, _) = script.sent_one();
@@ -123,7 +123,7 @@ fn l23_a_queued_acquire_whose_grant_was_ended_by_force_is_asked_about_at_once() 
 }
 
 #[test]
-fn l23_a_force_during_a_downgrade_leaves_nothing_to_use() {
+fn l23_a_forced_release_during_a_downgrade_leaves_no_usable_grant() {
     let mut script = Script::cached(Exclusive, 5);
     script.revoke(5, Some(Shared));
     script.flush();
@@ -140,7 +140,7 @@ fn l23_a_force_during_a_downgrade_leaves_nothing_to_use() {
 }
 
 #[test]
-fn l23_the_forced_end_of_an_unknown_grant_is_confirmed() {
+fn l23_the_forced_release_of_an_unknown_grant_is_confirmed() {
     let mut script = Script::new();
     script.force(7);
     let (number, text) = script.sent_one();

@@ -28,7 +28,7 @@ fn a_cached_lock_is_acquired_again_without_a_request() {
 }
 
 #[test]
-fn c1_a_revoke_loses_a_trial_but_a_rest_does_not() {
+fn c1_a_revoke_loses_a_trial_but_going_idle_does_not() {
     let result_of = |end: fn(&mut Script)| {
         let mut script = Script::cached(Exclusive, 5);
         script.lock.begin_trial(FencingToken(5));
@@ -49,7 +49,7 @@ fn c1_a_revoke_loses_a_trial_but_a_rest_does_not() {
 fn l45_a_lock_is_in_use_only_under_a_valid_guard_that_conflicts() {
     let mut script = Script::cached(Exclusive, 5);
     let answers =
-        |script: &Script, term| [Shared, Exclusive].map(|mode| script.lock.has_valid_user_against(mode, term));
+        |script: &Script, term| [Shared, Exclusive].map(|mode| script.lock.has_conflicting_valid_user(mode, term));
     assert_eq!(answers(&script, Some(0)), [false, false], "only cached");
     script.lock.start_cached(Shared, 0, 2).expect("it is cached");
     assert_eq!(answers(&script, Some(0)), [false, true]);
@@ -78,7 +78,7 @@ fn a_revoked_free_lock_is_flushed_and_then_released() {
 fn a_late_notice_about_an_earlier_grant_changes_nothing() {
     let mut script = Script::cached(Exclusive, 5);
     assert!(!script.revoke(4, None));
-    script.notice(1, 4);
+    script.grant_notice(1, 4);
     assert_eq!(script.lock.start_cached(Exclusive, 0, 2), Some(FencingToken(5)));
     assert!(script.sent().is_empty() && script.effects.is_empty());
 }
@@ -99,7 +99,7 @@ fn a_revoke_to_shared_flushes_then_downgrades_and_keeps_the_token() {
 }
 
 #[test]
-fn a_revoke_to_nothing_during_a_downgrade_is_followed_after_it() {
+fn a_full_revoke_during_a_downgrade_is_applied_after_the_downgrade() {
     let mut script = Script::cached(Exclusive, 5);
     script.revoke(5, Some(Shared));
     script.flush();
@@ -154,7 +154,7 @@ fn l10_a_cached_lock_without_a_guard_survives_the_suspension() {
 }
 
 #[test]
-fn l11_after_a_lost_grant_notice_the_acquire_is_repeated_under_the_same_number() {
+fn l11_after_a_lost_grant_notice_the_acquire_is_resent_with_the_same_number() {
     let mut script = Script::new();
     script.wait('a', Exclusive);
     let (number, _) = script.sent_one();
@@ -162,7 +162,7 @@ fn l11_after_a_lost_grant_notice_the_acquire_is_repeated_under_the_same_number()
     assert_eq!(script.lock.queued(), Some((RequestNumber(number), Exclusive)));
     script.outcome(number, granted(7, false));
     assert_eq!(script.served(), ['a']);
-    script.notice(number, 7);
+    script.grant_notice(number, 7);
     script.outcome(number, Outcome::Queued);
     script.outcome(number, Outcome::Gone);
     assert!(script.served().is_empty() && script.sent().is_empty(), "late answers to the same number change nothing");
@@ -188,7 +188,7 @@ fn l12_an_acquire_without_a_waiter_is_cancelled_and_its_grant_is_not_used() {
     let (cancel, text) = script.sent_one();
     assert_eq!(text, format!("cancel {acquire}"));
     script.wait('b', Exclusive);
-    script.notice(acquire, 7);
+    script.grant_notice(acquire, 7);
     script.revoke(7, None);
     script.outcome(acquire, granted(7, true));
     assert!(script.served().is_empty() && script.sent().is_empty(), "the cancel releases it");
@@ -234,14 +234,14 @@ fn l12_a_revoke_while_an_acquire_is_queued_makes_the_client_repeat_the_acquire_a
     script.outcome(number, Outcome::Queued);
     script.revoke(7, None);
     assert_eq!(script.sent_one(), (number, "acquire exclusive".to_owned()));
-    script.notice(number, 7);
+    script.grant_notice(number, 7);
     assert_eq!(script.served(), ['a']);
     script.end();
     assert_eq!(script.flush(), None);
 }
 
 #[test]
-fn l13_a_user_that_arrives_during_a_release_asks_at_once() {
+fn l13_a_user_that_arrives_during_a_release_sends_an_acquire_immediately() {
     let (mut script, release) = releasing(5);
     script.wait('b', Exclusive);
     assert_eq!(script.lock.start_cached(Exclusive, 0, 9), None);
@@ -289,7 +289,7 @@ fn l13_a_late_revoke_of_the_released_grant_repeats_the_next_acquire_only_once() 
 }
 
 #[test]
-fn one_request_releases_a_lock_and_asks_for_it_if_a_user_returns_before_it_is_sent() {
+fn one_request_releases_and_reacquires_if_a_user_returns_before_it_is_sent() {
     let mut script = Script::cached(Exclusive, 5);
     script.revoke(5, None);
     script.flush();
@@ -298,12 +298,12 @@ fn one_request_releases_a_lock_and_asks_for_it_if_a_user_returns_before_it_is_se
     let (number, text) = script.sent_one();
     assert_eq!(text, "release 5 requeue exclusive");
     script.outcome(number, released(Some(Requeued::Queued)));
-    script.notice(number, 9);
+    script.grant_notice(number, 9);
     assert_eq!(script.served(), ['b']);
 }
 
 #[test]
-fn l13_a_grant_that_only_the_server_knows_is_exchanged_and_never_used() {
+fn l13_a_grant_known_only_to_the_server_is_replaced_and_never_used() {
     let mut script = Script::new();
     script.wait('a', Exclusive);
     let (number, _) = script.sent_one();
@@ -312,7 +312,7 @@ fn l13_a_grant_that_only_the_server_knows_is_exchanged_and_never_used() {
     let (release, text) = script.sent_one();
     assert_eq!(text, "release 3 requeue exclusive");
     script.outcome(release, released(Some(Requeued::Queued)));
-    script.notice(release, 11);
+    script.grant_notice(release, 11);
     assert_eq!(script.served(), ['a']);
 }
 
@@ -325,7 +325,7 @@ fn l13_a_grant_notice_that_arrives_before_the_answer_to_the_release_counts_once(
     script.flushed(5);
     let (number, text) = script.sent_one();
     assert_eq!(text, "release 5 requeue exclusive");
-    script.notice(number, 9);
+    script.grant_notice(number, 9);
     assert_eq!(script.served(), ['b']);
     script.outcome(number, released(Some(Requeued::Queued)));
     script.end();
@@ -435,7 +435,7 @@ fn a_lock_that_was_not_used_is_not_flushed() {
 }
 
 #[test]
-fn every_waiter_learns_of_a_limit_and_no_request_follows() {
+fn a_limit_error_reaches_every_waiter_and_no_request_follows() {
     let mut script = Script::new();
     script.wait('a', Exclusive);
     script.wait('b', Exclusive);

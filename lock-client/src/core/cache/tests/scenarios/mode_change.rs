@@ -74,7 +74,7 @@ fn a_local_reader_that_came_after_the_revoke_does_not_delay_readers_of_other_ses
 }
 
 #[test]
-fn readers_of_other_sessions_come_in_while_the_user_that_downgraded_still_reads() {
+fn readers_in_other_sessions_are_admitted_while_the_downgrading_user_still_reads() {
     let mut script = Script::used(Exclusive, 5);
     script.revoke(5, Some(Shared));
     assert!(script.effects.is_empty(), "it writes");
@@ -143,7 +143,7 @@ fn an_upgrade_that_could_deadlock_returns_the_shared_guard() {
 }
 
 #[test]
-fn an_upgrade_beside_a_local_user_or_waiter_or_under_a_revoke_is_refused_at_once() {
+fn an_upgrade_fails_immediately_with_another_local_user_a_waiter_or_a_revoke() {
     let mut script = Script::used(Shared, 5);
     script.lock.start_cached(Shared, 0, 3).expect("it is cached");
     assert_eq!(script.upgrade(5), Upgrade::Refused, "both would wait for each other");
@@ -161,7 +161,7 @@ fn an_upgrade_beside_a_local_user_or_waiter_or_under_a_revoke_is_refused_at_once
 }
 
 #[test]
-fn an_upgrade_that_its_user_gave_up_leaves_a_cached_exclusive_lock() {
+fn an_abandoned_upgrade_leaves_a_cached_exclusive_lock() {
     let (mut script, id, number) = Script::upgrading(5);
     assert!(script.leave(id) && !script.leave(id));
     script.outcome(number, upgraded(9));
@@ -180,7 +180,7 @@ fn a_revoke_that_overtakes_the_answer_to_an_upgrade_is_remembered() {
 }
 
 #[test]
-fn l10_an_upgrade_during_which_the_lease_runs_out_ends_with_a_dead_guard_and_a_release() {
+fn l10_lease_expiry_during_an_upgrade_invalidates_the_guard_and_releases_the_lock() {
     let (mut script, _, number) = Script::upgrading(5);
     script.live = false;
     script.lock.suspend(1);
@@ -194,7 +194,7 @@ fn l10_an_upgrade_during_which_the_lease_runs_out_ends_with_a_dead_guard_and_a_r
 }
 
 #[test]
-fn l23_a_grant_ended_by_force_during_an_upgrade_is_not_used_and_its_end_is_confirmed_when_the_guard_is_dropped() {
+fn l23_a_grant_force_released_during_an_upgrade_is_not_used_and_is_confirmed_on_guard_drop() {
     for (forced, outcome) in [(5, Outcome::NotHeld), (9, upgraded(9))] {
         let (mut script, _, number) = Script::upgrading(5);
         script.force(forced);
@@ -208,7 +208,7 @@ fn l23_a_grant_ended_by_force_during_an_upgrade_is_not_used_and_its_end_is_confi
 }
 
 #[test]
-fn l23_the_end_of_a_grant_by_force_is_confirmed_once_if_the_answer_not_held_comes_before_the_notice() {
+fn l23_a_forced_release_is_confirmed_once_if_not_held_arrives_before_the_notice() {
     let (mut script, _, number) = Script::upgrading(5);
     script.outcome(number, Outcome::NotHeld);
     assert_eq!(script.served_grant(), grant(5, Shared));
@@ -222,7 +222,7 @@ fn l23_the_end_of_a_grant_by_force_is_confirmed_once_if_the_answer_not_held_come
 }
 
 #[test]
-fn a_close_ends_an_upgrade_that_waits() {
+fn close_aborts_a_pending_upgrade() {
     let (mut script, _, number) = Script::upgrading(5);
     script.step(|lock, step| lock.close(1, true, step));
     assert_matches!(script.effects.as_slice(), [Effect::End { waiter: 'u' }], "{:?}", script.effects);

@@ -67,7 +67,7 @@ impl Script {
         self.step(|lock, step| lock.on_forced(FencingToken(token), VALID_UNTIL_NS, step));
     }
 
-    pub(super) fn notice(&mut self, acquire: u64, token: u64) {
+    pub(super) fn grant_notice(&mut self, acquire: u64, token: u64) {
         self.step(|lock, step| lock.on_granted(RequestNumber(acquire), FencingToken(token), false, step));
     }
 

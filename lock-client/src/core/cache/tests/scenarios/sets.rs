@@ -47,7 +47,7 @@ fn answered(outcome: Outcome) -> Script {
 }
 
 #[test]
-fn a_set_sends_no_request_for_one_lock_and_is_served_by_the_grant_for_the_whole_set() {
+fn a_set_sends_no_per_lock_request_and_is_served_by_the_grant_for_the_whole_set() {
     let mut client = Script::new();
     join(&mut client, 1, 'a');
     assert_eq!((client.sent().len(), ready(&mut client)), (0, vec![SetId(1)]));
@@ -117,7 +117,7 @@ fn a_granted_set_is_used_once_before_a_revoke_takes_it() {
 }
 
 #[test]
-fn a_limit_that_refuses_a_set_refuses_no_other_waiter() {
+fn a_limit_that_rejects_a_set_rejects_no_other_waiter() {
     let mut client = answered(Outcome::LimitReached { limit: "x".into() });
     assert_matches!(client.effects.as_slice(), [Effect::Refuse { waiter: 'a', .. }], "{:?}", client.effects);
     assert_eq!(client.sent_one().1, "acquire shared");

@@ -47,7 +47,7 @@ fn give_up(client: &mut Script) -> Option<Transfer> {
 }
 
 #[test]
-fn a_transfer_follows_the_hook_and_local_waiters_ask_after_it() {
+fn a_transfer_is_sent_after_the_hook_and_before_local_waiters_acquire() {
     let mut client = transferring();
     client.flushed(5);
     client.wait('x', Exclusive);
@@ -57,7 +57,7 @@ fn a_transfer_follows_the_hook_and_local_waiters_ask_after_it() {
 }
 
 #[test]
-fn a_refused_transfer_releases_the_lock_and_refuses_no_waiter() {
+fn a_rejected_transfer_releases_the_lock_and_fails_no_waiter() {
     for refusal in [Outcome::Denied { reason: "old".into() }, Outcome::LimitReached { limit: "quota".into() }] {
         let mut client = transferring();
         client.flushed(5);
@@ -85,7 +85,7 @@ fn an_abandoned_transfer_becomes_a_release_only_if_it_was_never_sent() {
 }
 
 #[test]
-fn a_claim_passes_local_waiters_and_a_second_one_is_refused() {
+fn a_claim_overtakes_local_waiters_and_a_second_one_is_rejected() {
     let mut client = queued();
     claim(&mut client, 'c', 1);
     claim(&mut client, 'd', 1);
@@ -96,7 +96,7 @@ fn a_claim_passes_local_waiters_and_a_second_one_is_refused() {
 }
 
 #[test]
-fn a_claimer_does_not_get_a_cached_grant_or_that_of_an_acquire() {
+fn a_claimer_gets_neither_a_cached_grant_nor_an_acquires_grant() {
     let mut client = Script::cached(Exclusive, 5);
     claim(&mut client, 'c', 1);
     assert_eq!((spent(&mut client), client.sent()), (vec!['c'], vec![]));
@@ -112,7 +112,7 @@ fn a_claimer_does_not_get_a_cached_grant_or_that_of_an_acquire() {
 fn a_failed_claim_keeps_the_place_in_the_queue_and_finds_its_grant() {
     let mut client = queued();
     claim(&mut client, 'c', 1);
-    client.notice(1, 9);
+    client.grant_notice(1, 9);
     answer(&mut client, "claim", Outcome::NotHeld);
     assert_eq!((spent(&mut client), client.sent_one()), (vec!['c'], (1, "acquire exclusive".to_owned())));
     client.outcome(1, granted(9, false));
@@ -142,7 +142,7 @@ fn the_grant_of_a_cancelled_claim_goes_only_to_a_claimer_with_the_same_ticket() 
 }
 
 #[test]
-fn a_revoke_that_overtakes_the_answer_to_a_claim_applies_after_the_use() {
+fn a_revoke_that_overtakes_the_answer_to_a_claim_applies_after_the_acquisition() {
     let mut client = Script::new();
     claim(&mut client, 'c', 1);
     client.revoke(9, None);
@@ -165,14 +165,14 @@ fn a_claimed_grant_waits_for_the_lease_and_is_not_replaced_after_a_forced_releas
             assert_eq!((spent(&mut client), client.sent_one().1.as_str()), (vec!['c'], "release 9"));
         }
         client.live = true;
-        client.now_ns = 2 * YIELD_STARTS_NS;
+        client.now_ns = 2 * YIELD_WINDOW_NS;
         client.step(CachedLock::settle);
         assert_eq!(client.served().is_empty(), is_forced);
     }
 }
 
 #[test]
-fn a_claim_confirms_a_forced_grant_and_is_sent_again() {
+fn a_claim_confirms_a_forced_release_and_is_resent() {
     let mut client = Script::new();
     claim(&mut client, 'c', 1);
     answer(&mut client, "claim", Outcome::AlreadyHeld { token: FencingToken(3), mode: Exclusive });
@@ -192,7 +192,7 @@ fn a_claim_dissolves_a_set_that_waits_at_the_server() {
 }
 
 #[test]
-fn claims_make_no_lock_or_waiter_larger() {
+fn claims_do_not_increase_the_size_of_a_lock_or_waiter() {
     assert_eq!(size_of::<Want>(), size_of::<Option<SetId>>());
     assert!(size_of::<State>() <= size_of::<(Grant, Yielding)>());
 }

@@ -4,7 +4,7 @@
 use super::*;
 
 #[test]
-fn l14_after_a_revoke_at_most_sixteen_users_that_waited_before_are_served() {
+fn l14_after_a_revoke_at_most_sixteen_existing_waiters_are_served() {
     let mut script = Script::new();
     script.wait('x', Exclusive);
     let (number, _) = script.sent_one();
@@ -35,7 +35,7 @@ fn l14_after_a_revoke_at_most_sixteen_users_that_waited_before_are_served() {
 }
 
 #[test]
-fn l14_a_shared_lock_that_is_revoked_admits_no_later_user_beside_those_that_it_has() {
+fn l14_a_revoked_shared_lock_admits_no_new_users_alongside_its_current_ones() {
     let mut script = Script::cached(Shared, 5);
     script.lock.start_cached(Shared, 0, 2).expect("it is cached");
     script.revoke(5, None);
@@ -47,14 +47,14 @@ fn l14_a_shared_lock_that_is_revoked_admits_no_later_user_beside_those_that_it_h
 }
 
 #[test]
-fn l14_after_the_time_for_starts_only_the_first_waiter_is_served() {
+fn l14_after_the_yield_window_only_the_first_waiter_is_served() {
     let mut script = Script::new();
     script.wait('a', Exclusive);
     script.wait('b', Exclusive);
     let (number, _) = script.sent_one();
     script.live = false;
     script.outcome(number, granted(5, true));
-    script.now_ns += YIELD_STARTS_NS;
+    script.now_ns += YIELD_WINDOW_NS;
     script.live = true;
     script.step(CachedLock::settle);
     assert_eq!(script.served(), ['a']);
@@ -66,7 +66,7 @@ fn l14_after_the_time_for_starts_only_the_first_waiter_is_served() {
 }
 
 #[test]
-fn l14_a_waiting_exclusive_stops_later_shared_users() {
+fn l14_an_exclusive_waiter_blocks_later_shared_users() {
     let mut script = Script::new();
     for (waiter, mode) in [('a', Exclusive), ('b', Shared), ('c', Shared), ('d', Exclusive), ('e', Shared)] {
         script.wait(waiter, mode);
@@ -124,7 +124,7 @@ fn a_released_lock_stays_with_the_users_that_share_it() {
 }
 
 #[test]
-fn l27_a_grant_with_a_value_serves_no_user_after_its_last_one() {
+fn l27_a_grant_with_a_value_is_not_reused_once_its_users_are_gone() {
     let mut script = Script::cached(Shared, 5);
     script.lock.start_cached(Shared, 0, 1).expect("it is cached");
     script.lock.on_published(FencingToken(5));
@@ -152,21 +152,21 @@ fn l14_a_revoke_ends_only_if_a_later_renewal_does_not_repeat_it() {
     script.wait('b', Shared);
     script.now_ns = 20;
     script.revoke(5, None);
-    script.step(|lock, step| lock.end_revoke_before(10, step));
+    script.step(|lock, step| lock.clear_revoke_older_than(10, step));
     assert!(script.served().is_empty(), "the renewal has repeated it");
-    script.step(|lock, step| lock.end_revoke_before(30, step));
+    script.step(|lock, step| lock.clear_revoke_older_than(30, step));
     assert_eq!(script.served(), ['b']);
 }
 
 #[test]
-fn c11_a_lost_block_keeps_its_grant_from_revokes_and_local_waiters() {
+fn c11_a_stale_section_keeps_its_grant_despite_revokes_and_local_waiters() {
     let mut script = Script::cached(Shared, 5);
     let token = script.lock.start_cached(Shared, 0, 2).expect("it is cached");
     script.lock.suspend(1);
     script.lock.set_stale_section(token);
     script.revoke(5, None);
     script.wait('b', Shared);
-    script.step(|lock, step| lock.end_revoke_before(30, step));
+    script.step(|lock, step| lock.clear_revoke_older_than(30, step));
     assert!(script.effects.is_empty() && script.sent().is_empty());
     script.lock.set_stale_section(FencingToken(0));
     script.step(|lock, step| lock.settle(step));

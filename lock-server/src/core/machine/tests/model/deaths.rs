@@ -101,7 +101,7 @@ impl Model {
     }
 
     /// Whether the group has dead sessions waiting for recovery, but no live session.
-    pub(super) fn is_awaited(&self, name: &GroupName) -> bool {
+    pub(super) fn needs_recoverer(&self, name: &GroupName) -> bool {
         let is_of = |session: &&ModelSession| session.group.as_ref().is_some_and(|group| group.name == *name);
         let waits = |session: &ModelSession| {
             session

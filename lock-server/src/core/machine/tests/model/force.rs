@@ -4,14 +4,14 @@ use lock_protocol::{ForceRelease, ForcedGrant, LockName, SessionId};
 
 use super::reference::{Model, ModelEntry, ModelForced, cap_us};
 use crate::core::machine::Reply;
-use crate::core::machine::force::{WAITS_FOR_DELAY, WAITS_FOR_RECOVERY};
+use crate::core::machine::force::{AWAITING_DELAY_REASON, AWAITING_RECOVERY_REASON};
 
 impl Model {
     pub(super) fn force(&mut self, force: &ForceRelease) -> Reply {
         if let Some(retained) = self.retained_grant(&force.name, force.token) {
             let waits =
                 self.session(retained.session).retained.as_ref().is_some_and(|retained| retained.recovery.is_some());
-            return Reply::Refused(if waits { WAITS_FOR_RECOVERY } else { WAITS_FOR_DELAY }.into());
+            return Reply::Refused(if waits { AWAITING_RECOVERY_REASON } else { AWAITING_DELAY_REASON }.into());
         }
         let is_meant =
             |held: &&ModelEntry| held.name == force.name && held.token == force.token.0 && self.alive(held.session);

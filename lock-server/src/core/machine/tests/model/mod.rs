@@ -24,7 +24,7 @@ const LIMITS: Limits =
 const OPS_PER_RUN: u64 = 1_500;
 
 #[test]
-fn the_machine_does_the_same_as_the_model_over_random_ops() {
+fn the_machine_matches_the_model_on_random_ops() {
     for seed in 0..short_or_long(10, 60) {
         let mut run = Run::new(seed);
         for _ in 0..OPS_PER_RUN {
@@ -85,7 +85,7 @@ fn random_bytes_are_answered_and_malformed_ones_do_not_change_the_state() {
 }
 
 #[test]
-fn a_snapshot_with_changed_bytes_is_refused_or_gives_a_consistent_state() {
+fn a_corrupted_snapshot_is_rejected_or_gives_a_consistent_state() {
     let mut random = Random(3);
     let mut accepted = 0;
     for seed in 0..short_or_long(8, 40) {

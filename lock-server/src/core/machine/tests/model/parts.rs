@@ -10,7 +10,7 @@ const SNAPSHOTS_PER_RUN: u64 = 25;
 const RECORD_MAX_BYTES: usize = 4 << 10;
 
 #[test]
-fn a_snapshot_in_parts_shows_the_state_at_its_beginning_whatever_is_executed_between_them() {
+fn an_incremental_snapshot_shows_its_starting_state_despite_ops_between_parts() {
     let mut overtaken = 0;
     for seed in 0..short_or_long(8, 40) {
         let mut run = Run::new(seed);

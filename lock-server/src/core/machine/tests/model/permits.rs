@@ -13,7 +13,7 @@ use super::run::Run;
 use crate::core::machine::{Op, Reply};
 
 /// Cost of a permit or a mark, in entries.
-pub(super) const ENTRIES: usize = 4;
+pub(super) const PERMIT_ENTRIES: usize = 4;
 
 #[derive(Clone, Debug)]
 pub(super) struct ModelPermit {
@@ -72,16 +72,16 @@ impl Model {
         if self.permits.iter().filter(|permit| permit.session == session).count() as u64 >= LIMITS.waiters_per_session {
             return limit("permits that a session holds or waits for", LIMITS.waiters_per_session);
         }
-        if !self.has_room_for(ENTRIES) {
+        if !self.has_room_for(PERMIT_ENTRIES) {
             return no_entries_left();
         }
         let name = name.clone();
         let token = self.op;
         self.permits.push(ModelPermit { name, token, session, acquire, size, slot, forced_until_us: None });
-        self.ask_the_semaphore(session, acquire)
+        self.permit_outcome(session, acquire)
     }
 
-    pub(super) fn ask_the_semaphore(&self, session: u64, acquire: u64) -> Outcome {
+    pub(super) fn permit_outcome(&self, session: u64, acquire: u64) -> Outcome {
         let permit = self.permits.iter().find(|permit| (permit.session, permit.acquire) == (session, acquire));
         match permit.filter(|permit| permit.forced_until_us.is_none()) {
             None => Outcome::Gone,
@@ -153,7 +153,7 @@ impl Model {
         match self.marks.get(name) {
             Some((mark, of)) if mark.session == session && *of == number => return Marked::Yours,
             Some((mark, _)) if mark.period.until_ms() > period.from_ms() => return Marked::Taken(mark.clone()),
-            None if !self.has_room_for(ENTRIES) => {
+            None if !self.has_room_for(PERMIT_ENTRIES) => {
                 let Outcome::LimitReached { limit } = no_entries_left() else { unreachable!("it is a limit") };
                 return Marked::LimitReached { limit };
             }

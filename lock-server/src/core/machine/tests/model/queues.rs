@@ -3,7 +3,7 @@
 use lock_protocol::{FencingToken, LockName, LockSet, Outcome};
 
 use super::LIMITS;
-use super::reference::{Model, ModelEntry, PLACE, limit, no_entries_left};
+use super::reference::{Model, ModelEntry, PLACE_ENTRIES, limit, no_entries_left};
 
 impl Model {
     /// Makes the grants that follow a change to one lock: first its queue, then all lock sets.
@@ -84,7 +84,7 @@ impl Model {
                 |entry: &&ModelEntry| entry.session == id && set.iter().all(|(name, _)| *name != entry.name);
             entries.iter().filter(is_outside).count() + set.len()
         };
-        if !self.has_room_for(PLACE * set.len()) {
+        if !self.has_room_for(PLACE_ENTRIES * set.len()) {
             return no_entries_left();
         }
         if outside(&[self.held.clone(), self.queue.clone()].concat()) as u64 > LIMITS.locks_per_session {

@@ -14,7 +14,7 @@ use super::values::value_entries;
 use crate::core::machine::{Op, Reply, Revoke};
 
 /// Cost of a place in a queue, in entries. A grant costs one.
-pub(super) const PLACE: usize = 4;
+pub(super) const PLACE_ENTRIES: usize = 4;
 
 #[derive(Clone)]
 pub(super) struct ModelSession {
@@ -86,7 +86,7 @@ impl Model {
         self.sessions.iter_mut().find(|session| session.id == id).expect("known")
     }
 
-    pub(super) fn waits_in_the_way(&self, name: &LockName, mode: Mode) -> bool {
+    pub(super) fn has_conflicting_waiter(&self, name: &LockName, mode: Mode) -> bool {
         self.queue.iter().any(|other| other.name == *name && !other.mode.is_compatible_with(mode))
     }
 
@@ -150,7 +150,7 @@ impl Model {
             return Reply::Opened(Opened { session: SessionId(known.id), lease_ms: known.lease_us / 1000 });
         }
         let count = self.sessions.len() as u64;
-        let is_awaited = options.recovery.as_ref().is_some_and(|group| self.is_awaited(&group.name));
+        let is_awaited = options.recovery.as_ref().is_some_and(|group| self.needs_recoverer(&group.name));
         if count >= LIMITS.sessions && (count >= 2 * LIMITS.sessions || !is_awaited) {
             return Reply::Busy(format!("at most {} sessions", LIMITS.sessions));
         }
@@ -257,8 +257,8 @@ impl Model {
         session.floor = session.floor.max(floor);
         if number < session.floor {
             let place = match request.command {
-                Command::Acquire { .. } | Command::AcquireAll { .. } => self.ask_the_lock(id, false, request),
-                Command::AcquirePermit { .. } => self.ask_the_semaphore(id, number),
+                Command::Acquire { .. } | Command::AcquireAll { .. } => self.outcome_from_lock(id, false, request),
+                Command::AcquirePermit { .. } => self.permit_outcome(id, number),
                 _ => Outcome::Gone,
             };
             return if place == Outcome::Gone { Outcome::BelowFloor } else { place };
@@ -271,12 +271,12 @@ impl Model {
         match (done, &mut command) {
             (Some(ModelDone::Outcome(outcome)), _) => return outcome,
             (Some(ModelDone::AskTheLock { .. }), command) if command.is_for_permit() => {
-                return self.ask_the_semaphore(id, number);
+                return self.permit_outcome(id, number);
             }
             (Some(ModelDone::Cancelled), Command::AcquirePermit { .. }) => return Outcome::Gone,
             (Some(ModelDone::AskTheLock { release }), command) => {
                 let asks = matches!(command, Command::Acquire { .. });
-                return self.ask_the_lock(id, release && !asks, request);
+                return self.outcome_from_lock(id, release && !asks, request);
             }
             (Some(ModelDone::Cancelled), Command::Acquire { .. } | Command::AcquireAll { .. }) => return Outcome::Gone,
             (Some(ModelDone::Cancelled), Command::Upgrade { .. }) => return Outcome::NotUpgraded,
@@ -297,8 +297,9 @@ impl Model {
         outcome
     }
 
-    fn ask_the_lock(&self, id: u64, release: bool, request: &Request) -> Outcome {
-        let places: Vec<_> = request.command.names().map(|name| self.place(id, name, request.number.0)).collect();
+    fn outcome_from_lock(&self, id: u64, release: bool, request: &Request) -> Outcome {
+        let places: Vec<_> =
+            request.command.names().map(|name| self.acquire_status(id, name, request.number.0)).collect();
         let all_queued = places.iter().all(|place| *place == Some(Requeued::Queued));
         let granted: Vec<_> = places
             .iter()
@@ -318,12 +319,12 @@ impl Model {
         if release { Outcome::Released { requeued: place } } else { place.map_or(Outcome::Gone, Outcome::from) }
     }
 
-    fn place(&self, id: u64, name: &LockName, number: u64) -> Option<Requeued> {
+    fn acquire_status(&self, id: u64, name: &LockName, number: u64) -> Option<Requeued> {
         let is_it = |entry: &&ModelEntry| entry.session == id && entry.name == *name && entry.acquire == number;
         let is_valid = |held: &&ModelEntry| self.forced(id, &held.name).is_none();
         if let Some(held) = self.held.iter().find(is_it).filter(is_valid) {
             let token = FencingToken(held.token);
-            let others_waiting = self.waits_in_the_way(&held.name, held.mode);
+            let others_waiting = self.has_conflicting_waiter(&held.name, held.mode);
             return Some(Requeued::Granted { token, others_waiting });
         }
         self.queue.iter().any(|entry| is_it(&entry)).then_some(Requeued::Queued)
@@ -354,12 +355,12 @@ impl Model {
                 if held.is_some_and(|held| held.acquire == acquire.0) {
                     self.drop_held(id, &name);
                 }
-                self.cancel_ahead(id, *acquire)
+                self.cancel_in_advance(id, *acquire)
             }
             Command::AcquirePermit { size, wait, .. } => self.acquire_permit(id, number, &name, *size, *wait),
             Command::ReleasePermit { acquire, .. } => {
                 self.release_permit(id, &name, acquire.0);
-                self.cancel_ahead(id, *acquire)
+                self.cancel_in_advance(id, *acquire)
             }
             Command::Release { token, requeue, .. } => {
                 if let Some(forced) = self.forced(id, &name).filter(|forced| forced.grant.token == token.0) {
@@ -372,7 +373,7 @@ impl Model {
                 if held.is_none_or(|held| held.token != token.0) {
                     return Outcome::NotHeld;
                 }
-                let has_room = self.waiting(id) < LIMITS.waiters_per_session && self.has_room_for(PLACE);
+                let has_room = self.waiting(id) < LIMITS.waiters_per_session && self.has_room_for(PLACE_ENTRIES);
                 self.drop_held(id, &name);
                 let again = if has_room { requeue.map(|mode| self.join(id, number, &name, mode)) } else { None };
                 Outcome::Released { requeued: again.and_then(requeued) }
@@ -396,7 +397,7 @@ impl Model {
         }
     }
 
-    fn cancel_ahead(&mut self, id: u64, acquire: RequestNumber) -> Outcome {
+    fn cancel_in_advance(&mut self, id: u64, acquire: RequestNumber) -> Outcome {
         let session = self.session(id);
         let in_window = acquire.0 >= session.floor && acquire.0 < session.floor + LIMITS.request_window;
         if in_window && session.done.iter().all(|(done, _)| *done != acquire.0) {
@@ -433,8 +434,9 @@ impl Model {
             .filter(|session| !session.dead)
             .flat_map(|session| session.done.iter().filter(|(number, _)| *number >= session.floor));
         let values: usize = self.held.iter().filter_map(|held| self.value(held)).map(value_entries).sum();
-        let others = values + permits::ENTRIES * (self.permits.len() + self.marks.len());
-        (self.held.len() + PLACE * self.queue.len() + outcomes.count() + others + entries) as u64 <= LIMITS.entries
+        let others = values + permits::PERMIT_ENTRIES * (self.permits.len() + self.marks.len());
+        (self.held.len() + PLACE_ENTRIES * self.queue.len() + outcomes.count() + others + entries) as u64
+            <= LIMITS.entries
     }
 
     fn waiting(&self, id: u64) -> u64 {
@@ -449,7 +451,7 @@ impl Model {
         }
         let in_the_way = self.queue.iter().any(|other| other.name == *name)
             || self.held.iter().any(|held| held.name == *name && !held.mode.is_compatible_with(mode));
-        if !self.has_room_for(if in_the_way { PLACE } else { 1 }) {
+        if !self.has_room_for(if in_the_way { PLACE_ENTRIES } else { 1 }) {
             return no_entries_left();
         }
         if in_the_way && waiting >= LIMITS.waiters_per_session {
@@ -465,7 +467,7 @@ impl Model {
         match own {
             Some(own) => {
                 self.granted.remove(own);
-                let others_waiting = self.waits_in_the_way(name, mode);
+                let others_waiting = self.has_conflicting_waiter(name, mode);
                 Outcome::Granted { token: FencingToken(self.op), others_waiting }
             }
             None => Outcome::Queued,

@@ -260,7 +260,11 @@ impl Run {
         assert_eq!(self.backup.hash(), self.primary.hash());
         let now = self.locks();
         if repeated {
-            assert_eq!(people(&now), people(&self.before), "op {number} was executed twice: {op:?}");
+            assert_eq!(
+                without_timestamps(&now),
+                without_timestamps(&self.before),
+                "op {number} was executed twice: {op:?}"
+            );
         }
         if let (Op::Request { session, request, .. }, Reply::Outcome(Outcome::Cancelled)) = (&op, &expected)
             && let Command::Cancel { acquire, .. } = &request.command
@@ -398,7 +402,7 @@ impl Run {
                     // `others_waiting` may be out of date by the end of the op. An op that acquires a lock set first
                     // releases its session's locks, and the set may then wait for them. An op that cleans up after
                     // several dead sessions can remove a waiter after the grant.
-                    let waits = self.model.waits_in_the_way(&name, held.mode);
+                    let waits = self.model.has_conflicting_waiter(&name, held.mode);
                     let is_last_word = match &self.last {
                         Op::Request { request, .. } => !matches!(request.command, Command::AcquireAll { .. }),
                         _ => waits,
@@ -475,7 +479,7 @@ impl Run {
 }
 
 /// Holders and waiters, without their timestamps.
-fn people(entries: &[LockEntry]) -> Vec<LockEntry> {
+fn without_timestamps(entries: &[LockEntry]) -> Vec<LockEntry> {
     let mut entries = entries.to_vec();
     for entry in &mut entries {
         for holder in &mut entry.holders {

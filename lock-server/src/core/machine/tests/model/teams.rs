@@ -8,12 +8,12 @@ use super::*;
 const QUOTAS: [u64; 3] = [4, 14, 1];
 
 /// Replaces an op with its revision 6 counterpart.
-fn for_teams(op: Op, machine: &Machine, random: &mut Random) -> Op {
+fn to_revision_6(op: Op, machine: &Machine, random: &mut Random) -> Op {
     let [sessions, entries, marks] = QUOTAS;
     let owner = ["a", "b"][random.below(2) as usize].to_owned();
     match op {
         Op::Open(open) => {
-            for_teams(Op::OpenWith(OpenWith { open, options: SessionOptions::default() }), machine, random)
+            to_revision_6(Op::OpenWith(OpenWith { open, options: SessionOptions::default() }), machine, random)
         }
         Op::OpenWith(open) => Op::OpenAs { open, owner, quota: Some(sessions) },
         Op::Request { session, .. } if random.one_in(100) => Op::Evict { session, now: random.one_in(4) },
@@ -42,7 +42,7 @@ fn for_teams(op: Op, machine: &Machine, random: &mut Random) -> Op {
 }
 
 #[test]
-fn l37_no_owner_exceeds_a_quota_and_a_member_that_restarts_counts_the_same() {
+fn l37_no_owner_exceeds_a_quota_and_usage_is_the_same_after_a_restart() {
     let mut most = [0; 3];
     for seed in 0..short_or_long(4, 60) {
         let mut run = Run::new(seed);
@@ -53,7 +53,7 @@ fn l37_no_owner_exceeds_a_quota_and_a_member_that_restarts_counts_the_same() {
         let mut parts = Vec::new();
         for number in 1..=1_000 {
             run.step();
-            let op = for_teams(run.last.clone(), &machine, &mut random).encode();
+            let op = to_revision_6(run.last.clone(), &machine, &mut random).encode();
             assert_eq!(machine.apply(number, &op), restarting.apply(number, &op));
             restarting.restore(&restarting.snapshot()).expect("own snapshot");
             assert_eq!(

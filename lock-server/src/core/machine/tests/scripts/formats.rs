@@ -32,7 +32,7 @@ fn format_of(script: &Script) -> u8 {
 }
 
 #[test]
-fn snapshots_in_both_formats_are_written_again_with_the_same_bytes() {
+fn snapshots_in_both_formats_round_trip_byte_for_byte() {
     for (snapshot, op, hash) in [(v3(), V3_OP, V3_HASH), (bytes(V6), V6_OP, V6_HASH)] {
         let mut machine = Machine::default();
         machine.restore(&snapshot).expect("a snapshot");
@@ -89,7 +89,7 @@ fn format_6_is_written_only_while_the_state_needs_it() {
 }
 
 #[test]
-fn format_7_is_written_from_the_first_value_on() {
+fn format_7_is_written_once_a_value_has_been_published() {
     let mut script = Script::new();
     let session = script.open(1, 60_000);
     let held = token(&script.acquire(session, "a", X));

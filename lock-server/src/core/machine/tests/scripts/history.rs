@@ -116,7 +116,7 @@ fn a_short_use_builds_no_record_even_across_a_long_tick() {
 }
 
 #[test]
-fn a_wait_names_the_holder_that_delayed_it_most_although_another_came_between() {
+fn a_wait_blames_the_holder_that_delayed_it_most_even_if_another_held_the_lock_later() {
     let mut member = Member::new(ObservedRole::Primary);
     let token = member.hold(A, "a");
     let value = LockValue::new("v7").expect("a value");
@@ -187,7 +187,7 @@ fn each_run_has_one_record_with_its_outcome() {
 }
 
 #[test]
-fn a_hold_keeps_its_start_over_an_outage_and_replayed_ops_give_no_records() {
+fn a_hold_keeps_its_start_time_across_an_outage_and_replayed_ops_are_not_recorded() {
     for (has_clock, expected) in [(true, "Hold a 1 2-3606 Released"), (false, "Hold a 1 ~3602-3606 Released")] {
         let mut member = Member::new(ObservedRole::Primary);
         member.pass(2);
@@ -261,7 +261,7 @@ fn a_session_that_dies_with_thousands_of_locks_leaves_room_for_other_records() {
 fn a_parked_lock_is_recorded_with_its_sender_as_released_forced_or_lost() {
     let mut member = Member::new(ObservedRole::Primary);
     let forced = member.script.park(A);
-    member.script.force_a(forced.0, false);
+    member.script.force_release_a(forced.0, false);
     member.script.park(A);
     member.pass(12);
     member.script.apply(&Op::Sweep);

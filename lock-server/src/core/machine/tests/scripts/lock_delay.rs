@@ -113,7 +113,7 @@ fn an_abandoned_session_retains_its_locks_for_the_whole_lock_delay() {
 }
 
 #[test]
-fn sweeps_skip_very_many_retained_locks_in_limited_steps_and_continue_after_a_snapshot() {
+fn sweeps_skip_many_retained_locks_in_bounded_steps_and_resume_after_a_snapshot() {
     let mut script = Script::new();
     let [holder, other] = [script.open_delayed(1, 500, 1_000), script.open(2, 60_000)];
     let count = 2 * SWEEP_MAX_STEPS as u64 + 500;
@@ -140,7 +140,7 @@ fn sweeps_skip_very_many_retained_locks_in_limited_steps_and_continue_after_a_sn
 }
 
 #[test]
-fn a_lock_delay_is_cut_to_its_limit_and_a_repeated_open_does_not_change_it() {
+fn a_lock_delay_is_capped_and_a_repeated_open_does_not_change_it() {
     let mut script = Script::new();
     let [holder, other] = [script.open_delayed(1, 500, u64::MAX), script.open(2, 60_000)];
     assert_eq!(script.open_delayed(1, 500, 0), holder, "the same nonce finds the same session");

@@ -110,7 +110,7 @@ fn a_downgrade_keeps_the_token_and_grants_the_lock_to_shared_waiters_at_the_head
 }
 
 #[test]
-fn an_upgrade_without_other_sessions_gets_a_new_grant_and_a_repetition_the_same_answer() {
+fn an_uncontended_upgrade_gets_a_new_grant_and_a_retry_gets_the_same_answer() {
     let mut script = Script::new();
     let [reader, other] = [script.open(1, 60_000), script.open(2, 60_000)];
     let shared = token(&script.acquire(reader, "a", S));
@@ -183,7 +183,7 @@ fn a_revoke_for_shared_waiters_lets_the_holder_keep_the_lock_shared() {
 }
 
 #[test]
-fn the_answer_to_a_keep_alive_has_the_sessions_revokes_and_says_if_there_are_more() {
+fn a_keep_alive_response_lists_the_sessions_revokes_and_says_if_there_are_more() {
     let mut script = Script::new();
     let [holder, other, wanting] = [script.open(1, 60_000), script.open(2, 60_000), script.open(3, 60_000)];
     for text in ["a", "b", "c"] {

@@ -149,7 +149,7 @@ fn granted(effects: &[Effect]) -> Vec<(SessionId, bool)> {
 }
 
 #[test]
-fn an_op_with_a_number_that_was_executed_has_no_effect() {
+fn an_op_whose_number_was_already_executed_has_no_effect() {
     let mut script = Script::new();
     let session = script.open(1, 60_000);
     let before = (script.machine.digest(), script.machine.hash());

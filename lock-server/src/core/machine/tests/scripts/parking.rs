@@ -48,7 +48,7 @@ impl Script {
         SessionId(self.op)
     }
 
-    pub(super) fn force_a(&mut self, token: u64, now: bool) -> Reply {
+    pub(super) fn force_release_a(&mut self, token: u64, now: bool) -> Reply {
         self.apply(&Op::ForceRelease(ForceRelease { name: name("a"), token: FencingToken(token), now }))
     }
 }
@@ -115,7 +115,7 @@ fn a_transfer_can_requeue_its_session_and_parks_the_lock_even_if_that_requeue_wa
 }
 
 #[test]
-fn a_claim_ends_all_places_of_a_set_for_which_its_session_waits() {
+fn a_claim_removes_its_sessions_waiting_lock_set_from_all_queues() {
     let (mut script, [sender, worker, other]) = clients();
     script.park(sender);
     let set = LockSet::new([(name("a"), X), (name("b"), X)]).expect("a set");
@@ -126,7 +126,7 @@ fn a_claim_ends_all_places_of_a_set_for_which_its_session_waits() {
 }
 
 #[test]
-fn l40_no_client_and_no_restart_moves_the_deadline_and_it_comes_without_sessions() {
+fn l40_clients_and_restarts_cannot_move_the_deadline_and_it_expires_without_sessions() {
     let mut script = Script::new();
     let sender = script.open(1, 60_000);
     let parking = script.park(sender);
@@ -156,8 +156,11 @@ fn l40_no_client_and_no_restart_moves_the_deadline_and_it_comes_without_sessions
 fn an_operator_ends_a_parked_lock_at_once_and_a_restore_does_not_wait_for_it() {
     let (mut script, [sender, worker, _]) = clients();
     let session = script.park(sender);
-    assert_eq!(script.force_a(session.0 - 1, false), Reply::Forced(vec![]), "the sender's grant has ended");
-    assert_eq!(script.force_a(session.0, false), Reply::Forced(vec![ForcedGrant { session, withheld_ms: None }]));
+    assert_eq!(script.force_release_a(session.0 - 1, false), Reply::Forced(vec![]), "the sender's grant has ended");
+    assert_eq!(
+        script.force_release_a(session.0, false),
+        Reply::Forced(vec![ForcedGrant { session, withheld_ms: None }])
+    );
     assert_eq!(script.claim(worker), Outcome::NotHeld);
     let session = script.park(sender);
     assert_eq!(
@@ -177,10 +180,10 @@ fn an_operator_ends_a_parked_lock_at_once_and_a_restore_does_not_wait_for_it() {
 fn l23_a_forced_grant_cannot_be_parked_and_must_be_confirmed_before_a_claim() {
     let (mut script, [sender, worker, _]) = clients();
     let forced = token(&script.acquire(sender, "a", X));
-    script.force_a(forced.0, false);
+    script.force_release_a(forced.0, false);
     assert_eq!(script.transfer(sender, forced, 1000, None), Outcome::NotHeld);
     let forced = token(&script.acquire(worker, "a", X));
-    script.force_a(forced.0, true);
+    script.force_release_a(forced.0, true);
     script.park(sender);
     assert_eq!(script.claim(worker), Outcome::AlreadyHeld { token: forced, mode: X });
     script.release(worker, "a", forced, None);
@@ -188,7 +191,7 @@ fn l23_a_forced_grant_cannot_be_parked_and_must_be_confirmed_before_a_claim() {
 }
 
 #[test]
-fn shared_locks_recovery_groups_and_times_out_of_range_are_denied_without_an_effect() {
+fn shared_locks_recovery_groups_and_out_of_range_times_are_denied_with_no_effect() {
     let (mut script, [sender, ..]) = clients();
     let recovery = Some(RecoveryGroup { name: GroupName::new("g").expect("a name"), required: false });
     let open = Open { nonce: 9, lease_ms: 60_000, identity: ClientIdentity::default() };
@@ -205,7 +208,7 @@ fn shared_locks_recovery_groups_and_times_out_of_range_are_denied_without_an_eff
 }
 
 #[test]
-fn l37_a_parked_lock_takes_eight_entries_of_its_sender_and_keeps_no_worker_out() {
+fn l37_a_parked_lock_costs_its_sender_eight_entries_and_does_not_lock_workers_out() {
     let mut script = Script::with(Limits { sessions: 3, ..Limits::default() });
     let sender = script.open_as("shop", 60_000);
     let held = token(&script.acquire(sender, "a", X));
@@ -225,7 +228,7 @@ fn l37_a_parked_lock_takes_eight_entries_of_its_sender_and_keeps_no_worker_out()
 }
 
 #[test]
-fn the_bytes_of_a_logged_transfer_and_claim_never_change() {
+fn logged_transfer_and_claim_encodings_are_stable() {
     let mut script = Script::new();
     let session = SessionId(7);
     let request = script.request(Command::Release { name: name("a"), token: FencingToken(9), requeue: None });
@@ -237,7 +240,7 @@ fn the_bytes_of_a_logged_transfer_and_claim_never_change() {
 }
 
 #[test]
-fn the_wait_for_a_parked_lock_ages_through_a_chain_of_transfers() {
+fn wait_time_for_a_parked_lock_accumulates_across_a_chain_of_transfers() {
     let (mut script, all @ [sender, worker, waiter]) = clients();
     script.park(sender);
     script.pass(100, &all);

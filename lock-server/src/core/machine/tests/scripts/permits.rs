@@ -30,7 +30,7 @@ impl Script {
 }
 
 #[test]
-fn the_bytes_of_the_logged_ops_for_permits_and_marks_never_change() {
+fn logged_permit_and_mark_op_encodings_are_stable() {
     let request = |command| {
         let request = Request { number: RequestNumber(5), command };
         Op::Request { session: SessionId(7), floor: RequestNumber(4), request }.encode()
@@ -53,7 +53,7 @@ fn the_bytes_of_the_logged_ops_for_permits_and_marks_never_change() {
 }
 
 #[test]
-fn format_8_is_written_from_the_first_op_for_permits_on_and_keeps_its_bytes() {
+fn format_8_is_written_after_the_first_permit_op_and_its_encoding_is_stable() {
     let mut script = Script::new();
     let session = script.open(1, 60_000);
     script.machine.list(&Listing::Waits { prefix: String::new(), after: None });
@@ -75,7 +75,7 @@ fn format_8_is_written_from_the_first_op_for_permits_on_and_keeps_its_bytes() {
 }
 
 #[test]
-fn l35_a_mark_survives_a_restore_and_is_removed_a_day_of_service_time_after_its_length() {
+fn l35_a_mark_survives_a_restore_and_expires_after_its_period_plus_a_day_of_service_time() {
     let mut script = Script::new();
     assert_eq!(script.mark(1), Reply::Marked(Marked::Yours));
     let holder = script.open(2, 500);
@@ -114,7 +114,7 @@ fn one_op_ends_a_limited_number_of_permits_of_a_closed_session() {
 }
 
 #[test]
-fn l23_a_session_has_only_as_many_unconfirmed_forced_permits_as_one_answer_reports() {
+fn l23_unconfirmed_forced_permits_per_session_are_limited_to_what_one_response_holds() {
     let mut script = Script::new();
     let session = script.open(1, 60_000);
     for count in 0..=FORCED_PERMITS_MAX {

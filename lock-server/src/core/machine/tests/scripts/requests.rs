@@ -55,7 +55,7 @@ fn a_waiter_below_its_floor_still_gets_the_current_outcome_of_its_acquire() {
 }
 
 #[test]
-fn after_a_requeue_an_acquire_with_the_number_of_the_release_gets_its_outcome() {
+fn after_a_requeue_an_acquire_with_the_releases_request_number_gets_its_outcome() {
     let mut script = Script::new();
     let [first, second] = [script.open(1, 60_000), script.open(2, 60_000)];
     let held = token(&script.acquire(first, "a", X));
@@ -174,7 +174,7 @@ fn a_session_at_its_limits_is_refused_while_others_are_served() {
 }
 
 #[test]
-fn at_the_limit_of_all_sessions_acquires_are_refused_until_a_lock_is_released() {
+fn at_the_cluster_wide_limit_acquires_are_rejected_until_a_lock_is_released() {
     let mut script = Script::with(Limits { entries: 8, ..Limits::default() });
     let [first, second] = [script.open(1, 60_000), script.open(2, 60_000)];
     // Each acquire takes two entries: a grant and an outcome.
@@ -195,7 +195,7 @@ fn at_the_limit_of_all_sessions_acquires_are_refused_until_a_lock_is_released() 
 }
 
 #[test]
-fn at_the_limit_of_all_sessions_a_session_can_still_release_locks() {
+fn at_the_cluster_wide_limit_a_session_can_still_release_locks() {
     let mut script = Script::with(Limits { entries: 8, ..Limits::default() });
     let session = script.open(1, 60_000);
     let acquire = |text| Command::Acquire { name: name(text), mode: X };

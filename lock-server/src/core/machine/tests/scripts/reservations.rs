@@ -58,7 +58,7 @@ impl Script {
         }
     }
 
-    fn session_of(&mut self, owner: &str, lease_ms: u64) -> SessionId {
+    fn open_session_as(&mut self, owner: &str, lease_ms: u64) -> SessionId {
         let open = Open { nonce: self.op.into(), lease_ms, identity: ClientIdentity::default() };
         let open = OpenWith { open, options: SessionOptions::default() };
         self.apply(&Op::OpenAs { open, owner: owner.into(), quota: None });
@@ -66,7 +66,7 @@ impl Script {
     }
 
     fn borrower(&mut self, owner: &str, holder: &str) -> SessionId {
-        let session = self.session_of(owner, 3_600_000);
+        let session = self.open_session_as(owner, 3_600_000);
         self.call(ReservationCall::Borrow { session, holder: holder.into() });
         session
     }
@@ -80,7 +80,7 @@ impl Script {
 }
 
 #[test]
-fn l41_a_repetition_only_lengthens_the_term_and_a_late_call_does_not_touch_the_next_reservation() {
+fn l41_a_retry_only_extends_a_reservation_and_a_late_call_does_not_affect_the_next_one() {
     let mut script = Script::new();
     let first = script.reserve(&take("ann", Term::Ms(1000))).reservation;
     for term_ms in [5000, 2000] {
@@ -101,12 +101,12 @@ fn l41_a_repetition_only_lengthens_the_term_and_a_late_call_does_not_touch_the_n
 }
 
 #[test]
-fn l41_a_grant_becomes_a_reservation_and_a_repetition_that_still_waits_does_not_make_it_again() {
+fn l41_a_grant_becomes_a_reservation_and_a_retry_still_waiting_does_not_recreate_it() {
     for wanted in [take("ann", MINUTE), Take { permit: PermitSize::new(1, 1).ok(), ..take("ann", MINUTE) }] {
         let mut script = Script::new();
         let id = script.reserve(&Take { holder: "bob".into(), ..wanted.clone() }).reservation.id;
         let [first, second] = [(); 2].map(|()| {
-            let session = script.session_of("shop", 60_000);
+            let session = script.open_session_as("shop", 60_000);
             let waiting = Take { session: Some(session), ..wanted.clone() };
             assert_matches!(script.try_take(&waiting), InUse { .. });
             match wanted.permit {
@@ -127,11 +127,11 @@ fn l41_a_grant_becomes_a_reservation_and_a_repetition_that_still_waits_does_not_
 }
 
 #[test]
-fn l42_a_forced_release_waits_for_the_promise_and_ends_the_extensions() {
+fn l42_a_forced_release_waits_for_the_guarantee_and_blocks_further_extensions() {
     let mut script = Script::new();
     let id = script.reserve(&take("ann", Term::Forever)).reservation.id;
     assert_eq!(script.reserve(&guaranteed("ann", Term::Ms(5000))).promise_ms, Some(5000));
-    script.force_a(id.0, false);
+    script.force_release_a(id.0, false);
     assert_eq!(script.call(ReservationCall::Extend { id, term: MINUTE }), Gone);
     assert_eq!(script.try_take(&take("ann", MINUTE)), RESERVED);
     assert_eq!([7000, 50].map(|ms| script.holders_after(ms)), [vec![id], vec![]]);
@@ -146,12 +146,12 @@ fn l42_a_forced_release_waits_for_the_promise_and_ends_the_extensions() {
 }
 
 #[test]
-fn l42_a_take_over_overtakes_the_queue_after_the_promise_and_a_cancelled_one_changes_nothing() {
+fn l42_a_take_over_jumps_the_queue_after_the_guarantee_and_a_cancelled_one_has_no_effect() {
     let mut script = Script::new();
     let id = script.reserve(&take("ann", Term::Forever)).reservation.id;
     let extension = guaranteed("ann", Term::Ms(5000));
     script.reserve(&extension);
-    let [waiter, cancelled, rival] = [(); 3].map(|()| script.session_of("shop", 3_600_000));
+    let [waiter, cancelled, rival] = [(); 3].map(|()| script.open_session_as("shop", 3_600_000));
     script.acquire(waiter, "a", X);
     let take_over = |session| Take { take_over: TakeOver::AfterPromise, session: Some(session), ..take("bob", MINUTE) };
     assert_eq!(script.try_take(&take_over(cancelled)), RESERVED);
@@ -196,10 +196,10 @@ fn l43_only_the_holder_borrows_and_the_lock_returns_with_a_new_token() {
 }
 
 #[test]
-fn l44_a_restore_keeps_reservations_with_new_tokens_and_waits_for_their_promises() {
+fn l44_a_restore_keeps_reservations_with_new_tokens_and_waits_for_their_guarantees() {
     let mut script = Script::new();
     let old = [guaranteed("ann", MINUTE), permit("ann"), permit("bob")].map(|take| script.reserve(&take).reservation);
-    let session = script.session_of("shop", 1000);
+    let session = script.open_session_as("shop", 1000);
     script.call(ReservationCall::Borrow { session, holder: "ann".into() });
     script.acquire(session, "a", X);
     script.machine = Machine::restored(&script.machine.snapshot(), 1000, Duration::ZERO).expect("its own state");
@@ -229,7 +229,7 @@ fn l37_limits_refuse_only_new_reservations_and_leave_room_for_sessions() {
         script.reserve(&numbered(number));
     }
     assert_eq!(script.try_take(&numbered(6)), LimitReached("the cluster stores at most 6 reservations".into()));
-    let session = script.session_of("shop", 1000);
+    let session = script.open_session_as("shop", 1000);
     token(&script.acquire(session, "a", X));
     assert_eq!(script.machine.owned_sessions(None).entries.len(), 1);
 
@@ -240,7 +240,7 @@ fn l37_limits_refuse_only_new_reservations_and_leave_room_for_sessions() {
 }
 
 #[test]
-fn the_ops_replies_and_snapshots_of_level_10_keep_their_bytes() {
+fn level_10_op_reply_and_snapshot_encodings_are_stable() {
     assert_eq!(Op::EnableLevel10 { floor: Some(9) }.encode(), [2, 5, 1, 9]);
     let mut script = Script::new();
     let id = script.reserve(&Take { note: "test".into(), ..guaranteed("ann", MINUTE) }).reservation.id;

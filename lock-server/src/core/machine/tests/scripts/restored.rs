@@ -9,15 +9,15 @@ use rsm::StateMachine;
 use super::*;
 
 /// Higher than all of the old cluster's ops.
-const FIRST: u64 = 1 << 50;
+const FIRST_RESTORED_OP: u64 = 1 << 50;
 
 impl Script {
     /// Replaces the cluster with a new one restored from its state.
     fn restore(&mut self, longest_lease: Duration) {
         let backup = self.machine.snapshot();
-        self.machine = Machine::restored(&backup, FIRST, longest_lease).expect("its own state");
+        self.machine = Machine::restored(&backup, FIRST_RESTORED_OP, longest_lease).expect("its own state");
         self.machine.set_serving(true);
-        self.op = FIRST;
+        self.op = FIRST_RESTORED_OP;
     }
 }
 
@@ -36,8 +36,8 @@ fn a_restored_cluster_opens_sessions_after_the_longest_lease_and_grants_greater_
     }
     assert_eq!(script.machine.shortest_lease(), None);
     let session = script.open(2, 60_000);
-    assert!(session.0 > FIRST && token(&script.acquire(session, "a", X)) > before);
-    assert!(token(&script.acquire(session, "b", X)).0 > FIRST);
+    assert!(session.0 > FIRST_RESTORED_OP && token(&script.acquire(session, "a", X)) > before);
+    assert!(token(&script.acquire(session, "b", X)).0 > FIRST_RESTORED_OP);
 }
 
 #[test]
@@ -54,7 +54,7 @@ fn a_session_in_the_backup_with_a_longer_lease_extends_the_wait() {
 }
 
 #[test]
-fn the_wait_continues_after_a_restart_and_is_not_in_snapshots_after_its_end() {
+fn the_waiting_period_survives_a_restart_and_is_omitted_from_snapshots_once_over() {
     let mut script = Script::new();
     script.restore(Duration::from_secs(2));
     script.tick(1_500, &[]);
@@ -68,7 +68,7 @@ fn the_wait_continues_after_a_restart_and_is_not_in_snapshots_after_its_end() {
 }
 
 #[test]
-fn the_bytes_of_a_wait_never_change() {
+fn waiting_period_encoding_is_stable() {
     let mut script = Script::new();
     let plain = script.machine.snapshot();
     script.restore(Duration::from_millis(500));
@@ -78,7 +78,7 @@ fn the_bytes_of_a_wait_never_change() {
 }
 
 #[test]
-fn a_snapshot_with_an_impossible_wait_is_refused() {
+fn a_snapshot_with_an_impossible_waiting_period_is_rejected() {
     let mut script = Script::new();
     let empty = script.machine.snapshot();
     script.open(1, 60_000);

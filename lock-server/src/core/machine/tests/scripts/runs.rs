@@ -114,7 +114,7 @@ fn a_job_with_a_schedule_becomes_overdue_and_outlasts_time_and_a_restore() {
 }
 
 #[test]
-fn marks_that_filled_a_stored_cluster_get_their_own_budget_and_are_deleted_by_prefix() {
+fn marks_that_filled_an_existing_cluster_get_their_own_budget_and_can_be_deleted_by_prefix() {
     let mut script = Script::with(Limits { entries: 4 * 1_100, ..Limits::default() });
     let run_once = |script: &mut Script, job: &str| {
         let session = script.open(script.op.into(), 60_000);
@@ -134,7 +134,7 @@ fn marks_that_filled_a_stored_cluster_get_their_own_budget_and_are_deleted_by_pr
 }
 
 #[test]
-fn l37_a_quota_of_marks_refuses_new_jobs_and_lets_the_others_go_on() {
+fn l37_a_mark_quota_rejects_new_jobs_but_not_existing_ones() {
     let mut script = Script::new();
     let session = script.open(1, 60_000);
     let runs = [("j", 1), ("k", 1), ("j", 2)].map(|(job, second)| script.attempt(session, job, second));
@@ -147,7 +147,7 @@ fn l37_a_quota_of_marks_refuses_new_jobs_and_lets_the_others_go_on() {
 
 /// The snapshot contains the running hash, which covers the bytes of all ops and replies.
 #[test]
-fn format_9_and_the_ops_of_revision_6_keep_their_bytes() {
+fn format_9_and_revision_6_op_encodings_are_stable() {
     let mut script = Script::new();
     script.apply(&Op::EnableTeams);
     let [parent, session] = ["a", "b"].map(|owner| script.open_as(owner, 60_000));

@@ -12,7 +12,7 @@ type Call = (u64, u64, u64, bool);
 
 impl Script {
     /// Makes the call in a new session, and returns whether it may run.
-    fn starts(&mut self, (from, until, at, has_schedule): Call, op: impl Fn(BeginRun) -> Vec<u8>) -> bool {
+    fn may_run(&mut self, (from, until, at, has_schedule): Call, op: impl Fn(BeginRun) -> Vec<u8>) -> bool {
         let session = self.open(self.op.into(), 60_000);
         let token = token(&self.acquire(session, "j", X));
         let period = Period::new(from * HOUR_MS, until * HOUR_MS).expect("a period");
@@ -33,7 +33,7 @@ fn timed(run: BeginRun) -> Vec<u8> {
 
 fn results<const N: usize>(calls: [Call; N], op: fn(BeginRun) -> Vec<u8>) -> ([bool; N], Vec<JobFault>) {
     let mut script = Script::new();
-    let starts = calls.map(|call| script.starts(call, op));
+    let starts = calls.map(|call| script.may_run(call, op));
     (starts, script.machine.take_job_faults().into_iter().map(|(_, fault)| fault).collect())
 }
 
@@ -47,21 +47,21 @@ fn l35_after_a_change_from_daily_to_hourly_each_later_hour_runs_once_and_the_day
 }
 
 #[test]
-fn l35_a_period_that_does_not_begin_after_the_last_run_and_its_period_is_skipped_and_reported() {
+fn l35_a_period_not_starting_after_the_last_run_and_its_period_is_skipped_and_reported() {
     for calls in [[(24, 48, 25, true), (25, 26, 25, true)], [(24, 48, 23, true), (24, 25, 24, true)]] {
         assert_eq!(results(calls, timed), ([true, false], vec![JobFault::ScheduleChanged]));
     }
 }
 
 #[test]
-fn the_op_of_earlier_versions_skips_until_the_end_of_the_marked_period_and_reports_it() {
+fn the_legacy_op_skips_runs_until_the_marked_period_ends_and_reports_it() {
     let untimed = |run| Op::BeginRun { run, owner: String::new(), quota: None }.encode();
     let calls = [(24, 48, 24, true), (26, 27, 26, true)];
     assert_eq!(results(calls, untimed), ([true, false], vec![JobFault::ScheduleChanged]));
 }
 
 #[test]
-fn a_programs_own_periods_block_until_their_end() {
+fn application_defined_periods_block_runs_until_they_end() {
     for (meaning, calls) in [
         ("a gap of 4 h", [(23, 27, 23, false), (24, 28, 24, false)]),
         ("a gap that varies", [(24, 48, 24, false), (25, 29, 25, false)]),
@@ -78,7 +78,7 @@ fn the_mark_of_a_short_period_stays_until_the_long_period_before_it_has_ended() 
     for has_schedule in [true, false] {
         let mut script = Script::new();
         for call in [(720, 1440, 720, has_schedule), (721, 722, 721, false), (722, 723, 722, false)] {
-            assert!(script.starts(call, timed));
+            assert!(script.may_run(call, timed));
             script.restart_from_snapshot();
         }
         let is_due = [720, 745].map(|hours| script.machine.marks.first_due(hours * HOUR_MS * 1000).is_some());
@@ -87,7 +87,7 @@ fn the_mark_of_a_short_period_stays_until_the_long_period_before_it_has_ended() 
 }
 
 #[test]
-fn the_bytes_of_a_run_with_a_time_never_change() {
+fn timed_run_encoding_is_stable() {
     let session = SessionId(7);
     let token = FencingToken(8);
     let period = Period::new(3, 4).expect("a period");

@@ -21,7 +21,7 @@ fn a_long_pause_between_two_ticks_shortens_a_lease_by_at_most_the_cap() {
 }
 
 #[test]
-fn a_tick_renews_from_the_time_after_its_own_elapsed_time() {
+fn a_tick_adds_its_elapsed_time_before_renewing_leases() {
     let mut script = Script::new();
     let session = script.open(1, 500);
     script.tick(100, &[session]);
@@ -32,7 +32,7 @@ fn a_tick_renews_from_the_time_after_its_own_elapsed_time() {
 }
 
 #[test]
-fn a_lease_that_begins_between_ticks_lasts_a_cap_longer_even_if_the_shortest_lease_changes() {
+fn a_lease_starting_between_ticks_gets_one_extra_tick_cap_even_if_the_shortest_lease_changes() {
     let mut script = Script::new();
     let short = script.open(1, 500);
     let long = script.open(2, 20_000);

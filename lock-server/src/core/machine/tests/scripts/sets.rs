@@ -21,7 +21,7 @@ fn granted_now(script: &Script) -> Outcome {
     Outcome::Granted { token: FencingToken(script.op), others_waiting: false }
 }
 
-fn three(script: &mut Script) -> [SessionId; 3] {
+fn three_sessions(script: &mut Script) -> [SessionId; 3] {
     [1, 2, 3].map(|nonce| script.open(nonce, 60_000))
 }
 
@@ -40,7 +40,7 @@ fn a_set_of_free_locks_is_granted_in_one_op_with_one_token() {
 #[test]
 fn a_set_holds_nothing_until_its_last_lock_is_free_and_then_gets_a_notice_for_each() {
     let mut script = Script::new();
-    let [first, second, waiter] = three(&mut script);
+    let [first, second, waiter] = three_sessions(&mut script);
     let a = token(&script.acquire(first, "a", X));
     let b = token(&script.acquire(second, "b", X));
     assert_eq!(acquire_all(&mut script, waiter, 101, &[("a", X), ("b", X), ("c", S)]), Outcome::Queued);
@@ -61,7 +61,7 @@ fn a_set_holds_nothing_until_its_last_lock_is_free_and_then_gets_a_notice_for_ea
 #[test]
 fn all_holders_that_block_a_waiting_set_are_asked_to_release_at_once() {
     let mut script = Script::new();
-    let [first, second, waiter] = three(&mut script);
+    let [first, second, waiter] = three_sessions(&mut script);
     script.acquire(first, "a", X);
     script.acquire(second, "b", X);
     acquire_all(&mut script, waiter, 101, &[("a", X), ("b", S)]);
@@ -73,7 +73,7 @@ fn all_holders_that_block_a_waiting_set_are_asked_to_release_at_once() {
 #[test]
 fn two_sets_of_the_same_locks_are_served_one_after_the_other() {
     let mut script = Script::new();
-    let [holder, one, other] = three(&mut script);
+    let [holder, one, other] = three_sessions(&mut script);
     let held = token(&script.acquire(holder, "b", X));
     assert_eq!(acquire_all(&mut script, one, 101, &[("a", X), ("b", X)]), Outcome::Queued);
     assert_eq!(acquire_all(&mut script, other, 101, &[("b", X), ("a", X)]), Outcome::Queued);
@@ -89,7 +89,7 @@ fn two_sets_of_the_same_locks_are_served_one_after_the_other() {
 #[test]
 fn a_waiting_set_blocks_only_later_waiters_that_conflict() {
     let mut script = Script::new();
-    let [holder, waiter, later] = three(&mut script);
+    let [holder, waiter, later] = three_sessions(&mut script);
     let held = token(&script.acquire(holder, "c", X));
     acquire_all(&mut script, waiter, 101, &[("a", S), ("b", X), ("c", X)]);
     let shared = script.acquire(later, "a", S);
@@ -102,7 +102,7 @@ fn a_waiting_set_blocks_only_later_waiters_that_conflict() {
 #[test]
 fn a_cancel_of_one_lock_removes_a_waiting_set_from_all_its_queues() {
     let mut script = Script::new();
-    let [holder, waiter, later] = three(&mut script);
+    let [holder, waiter, later] = three_sessions(&mut script);
     script.acquire(holder, "a", X);
     acquire_all(&mut script, waiter, 101, &[("a", X), ("b", X)]);
     script.acquire(later, "b", X);
@@ -123,9 +123,9 @@ fn a_set_that_arrives_after_its_cancel_is_not_executed() {
 }
 
 #[test]
-fn a_set_releases_those_of_its_locks_that_the_session_still_holds() {
+fn releasing_a_set_frees_the_locks_that_the_session_still_holds() {
     let mut script = Script::new();
-    let [session, holder, _] = three(&mut script);
+    let [session, holder, _] = three_sessions(&mut script);
     let held = token(&script.acquire(session, "a", X));
     script.acquire(holder, "b", X);
     script.acquire(session, "b", X);
@@ -137,7 +137,7 @@ fn a_set_releases_those_of_its_locks_that_the_session_still_holds() {
 /// A dead session's lock set leaves the queue for `b` when `a` is released. That must not grant `b` to a waiter that is
 /// about to leave.
 #[test]
-fn a_session_that_asks_for_a_set_is_not_granted_a_part_of_it_for_an_earlier_request() {
+fn a_session_requesting_a_set_is_not_granted_part_of_it_for_an_earlier_request() {
     let mut script = Script::new();
     let session = script.open(1, 60_000);
     let dying = script.open(2, 500);
@@ -159,7 +159,7 @@ fn a_session_that_asks_for_a_set_is_not_granted_a_part_of_it_for_an_earlier_requ
 #[test]
 fn a_dead_session_leaves_all_queues_of_its_set() {
     let mut script = Script::new();
-    let [holder, waiter, later] = three(&mut script);
+    let [holder, waiter, later] = three_sessions(&mut script);
     script.acquire(holder, "c", X);
     acquire_all(&mut script, waiter, 101, &[("a", X), ("b", X), ("c", X)]);
     script.acquire(later, "a", X);
@@ -171,7 +171,7 @@ fn a_dead_session_leaves_all_queues_of_its_set() {
 #[test]
 fn a_repeated_acquire_of_a_set_or_of_one_of_its_locks_gets_the_current_outcome() {
     let mut script = Script::new();
-    let [holder, waiter, _] = three(&mut script);
+    let [holder, waiter, _] = three_sessions(&mut script);
     let held = token(&script.acquire(holder, "a", X));
     let locks = [("a", X), ("b", X)];
     let ask = |text: &str| Command::Acquire { name: name(text), mode: X };
@@ -190,7 +190,7 @@ fn a_repeated_acquire_of_a_set_or_of_one_of_its_locks_gets_the_current_outcome()
 #[test]
 fn a_set_continues_to_wait_after_a_snapshot() {
     let mut script = Script::new();
-    let [holder, waiter, _] = three(&mut script);
+    let [holder, waiter, _] = three_sessions(&mut script);
     let held = token(&script.acquire(holder, "a", X));
     acquire_all(&mut script, waiter, 101, &[("a", X), ("b", S)]);
     let snapshot = script.machine.snapshot();
@@ -212,9 +212,9 @@ fn a_set_beyond_a_limit_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn a_holder_that_asks_for_another_lock_of_a_waiting_set_waits_until_one_of_both_gives_way() {
+fn a_holder_requesting_another_lock_of_a_waiting_set_waits_until_one_of_them_backs_off() {
     let mut script = Script::new();
-    let [user, waiter, _] = three(&mut script);
+    let [user, waiter, _] = three_sessions(&mut script);
     let b = token(&script.acquire(user, "b", X));
     assert_eq!(acquire_all(&mut script, waiter, 101, &[("a", X), ("b", X)]), Outcome::Queued);
     assert_eq!(script.acquire(user, "a", X), Outcome::Queued);
@@ -225,7 +225,7 @@ fn a_holder_that_asks_for_another_lock_of_a_waiting_set_waits_until_one_of_both_
 
 /// Creates this many lock sets, which all wait for one held lock and share another that is available to all of them.
 fn many_sets(script: &mut Script, count: u64) -> (FencingToken, Vec<SessionId>) {
-    let [holder, reader, _] = three(script);
+    let [holder, reader, _] = three_sessions(script);
     let held = token(&script.acquire(holder, "item", X));
     script.acquire(reader, "config", S);
     let waiters: Vec<SessionId> = (0..count).map(|waiter| script.open(10 + u128::from(waiter), 60_000)).collect();
@@ -249,7 +249,7 @@ fn many_sets_that_share_a_lock_are_served_in_order() {
 }
 
 #[test]
-fn a_change_that_frees_no_set_looks_at_none_of_many() {
+fn a_change_that_unblocks_no_set_scans_none_of_the_waiting_sets() {
     let mut script = Script::new();
     many_sets(&mut script, 50);
     let (table, mut context) = script.machine.table_and_context();

@@ -80,7 +80,7 @@ fn after_a_restore_the_counts_continue_and_include_the_current_waiters() {
 }
 
 #[test]
-fn a_revoke_ages_while_its_lock_stays_with_one_holder_that_has_no_value() {
+fn a_revoke_ages_while_the_same_holder_keeps_the_lock_without_a_published_value() {
     let mut script = Script::new();
     let all = [1, 2, 3].map(|nonce| script.open(nonce, 60_000));
     let ages_ms = |script: &Script| {

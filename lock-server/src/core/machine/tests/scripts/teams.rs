@@ -33,7 +33,7 @@ impl Script {
         SessionId(self.op)
     }
 
-    fn within(&mut self, quota: u64, session: SessionId, number: u64, command: Command) -> Outcome {
+    fn request_with_quota(&mut self, quota: u64, session: SessionId, number: u64, command: Command) -> Outcome {
         let request = Request { number: RequestNumber(number), command };
         match self.apply(&Op::RequestWithin { session, floor: RequestNumber(1), request, quota }) {
             Reply::Outcome(outcome) => outcome,
@@ -63,7 +63,7 @@ fn permit() -> Command {
 }
 
 #[test]
-fn l37_a_quota_of_sessions_refuses_only_new_sessions_of_its_owner() {
+fn l37_a_session_quota_rejects_only_its_owners_new_sessions() {
     let mut script = Script::new();
     let first = script.try_open_as(1, "a", 60_000, 0);
     let second = script.open_as("a", 60_000);
@@ -83,17 +83,17 @@ fn l37_a_quota_of_sessions_refuses_only_new_sessions_of_its_owner() {
 fn l37_the_sessions_of_an_owner_share_its_lock_entries_and_can_always_release() {
     let mut script = Script::new();
     let [one, two, other] = ["a", "a", "b"].map(|owner| script.open_as(owner, 60_000));
-    let held = token(&script.within(5, one, 1, lock("x")));
-    assert_eq!(script.within(5, two, 1, lock("x")), Outcome::Queued);
+    let held = token(&script.request_with_quota(5, one, 1, lock("x")));
+    assert_eq!(script.request_with_quota(5, two, 1, lock("x")), Outcome::Queued);
     let set = Command::AcquireAll { set: LockSet::new([(name("y"), X)]).expect("a set") };
     for (number, command) in (2..).zip([lock("y"), permit(), set]) {
         let limit = "the quota lock-entries = 5 of the client a is used up".into();
-        assert_eq!(script.within(5, one, number, command), Outcome::LimitReached { limit });
+        assert_eq!(script.request_with_quota(5, one, number, command), Outcome::LimitReached { limit });
     }
-    token(&script.within(5, other, 1, lock("y")));
-    assert_eq!(script.within(0, two, 1, lock("x")), Outcome::Queued);
+    token(&script.request_with_quota(5, other, 1, lock("y")));
+    assert_eq!(script.request_with_quota(0, two, 1, lock("x")), Outcome::Queued);
     let release = Command::Release { name: name("x"), token: held, requeue: Some(X) };
-    assert_eq!(script.within(0, one, 5, release), Outcome::Released { requeued: None });
+    assert_eq!(script.request_with_quota(0, one, 5, release), Outcome::Released { requeued: None });
     assert_eq!(script.holders("x"), [two]);
 }
 
@@ -210,7 +210,7 @@ fn l4_with_slow_ticks_a_short_lease_does_not_stretch_a_long_one() {
 }
 
 #[test]
-fn l4_with_slow_ticks_a_long_lease_shortens_no_time_of_a_short_one() {
+fn l4_with_slow_ticks_a_long_lease_does_not_shorten_a_short_leases_deadlines() {
     for case in ["lease and delay", "abandoned", "forced lock", "forced permit"] {
         let [alone, beside_long] = [500, 60_000].map(|other_lease_ms| {
             let mut script = Script::new();

@@ -12,7 +12,7 @@ impl Script {
 }
 
 #[test]
-fn tokens_rise_above_each_valid_floor_and_ignore_all_others() {
+fn tokens_rise_above_each_valid_floor_and_invalid_floors_are_ignored() {
     let mut script = Script::new();
     let session = script.open(1, 60_000);
     let mut held = token(&script.acquire(session, "a", X));
@@ -41,7 +41,7 @@ fn ops_before_a_raise_and_the_raise_itself_are_not_executed_again() {
 }
 
 #[test]
-fn the_bytes_of_a_raise_and_of_its_snapshot_never_change() {
+fn token_raise_op_and_snapshot_encodings_are_stable() {
     assert_eq!(Op::RaiseTokens { floor: 300 }.encode(), [2, 0, 0xac, 2]);
     let mut script = Script::new();
     script.raise(300);
@@ -53,7 +53,7 @@ fn the_bytes_of_a_raise_and_of_its_snapshot_never_change() {
 }
 
 #[test]
-fn a_time_that_cannot_raise_the_tokens_is_a_problem() {
+fn a_time_that_cannot_raise_the_tokens_is_reported_as_a_problem() {
     let mut script = Script::new();
     assert_eq!(script.machine.clock_problem(u64::MAX), None);
     script.raise(NOW_US);

@@ -4,7 +4,7 @@ use lock_protocol::{Command, LockSet, Request, RequestNumber};
 
 use super::{Effect, Op, S, Script, SessionId, X, granted, name, token};
 use crate::core::machine::effects::PENDING_MAX;
-use crate::core::machine::steps::steps_of;
+use crate::core::machine::steps::count_steps;
 
 /// Creates this many shared holders of the lock "config", and one session without a lock.
 fn readers(count: u64) -> (Script, SessionId) {
@@ -22,7 +22,7 @@ fn readers(count: u64) -> (Script, SessionId) {
 fn the_cost_of_a_cancelled_acquire_does_not_depend_on_the_number_of_holders() {
     let steps = |count| {
         let (mut script, writer) = readers(count);
-        let steps = steps_of(|| {
+        let steps = count_steps(|| {
             for _ in 0..10 {
                 script.acquire(writer, "config", X);
                 let acquire = script.next - 1;
@@ -37,7 +37,7 @@ fn the_cost_of_a_cancelled_acquire_does_not_depend_on_the_number_of_holders() {
 }
 
 #[test]
-fn effects_that_are_not_taken_are_limited_except_grants_and_their_loss_is_reported() {
+fn uncollected_effects_other_than_grants_are_capped_and_their_loss_is_reported() {
     let (mut script, writer) = readers(2);
     let held = token(&script.acquire(writer, "other", X));
     let waiter = script.open(99, 60_000);
@@ -62,7 +62,7 @@ fn effects_that_are_not_taken_are_limited_except_grants_and_their_loss_is_report
 
 /// Creates this many lock sets, which all wait for the held lock "item" and share "config", which is available to all
 /// of them. Returns a session that neither holds nor waits for a lock.
-fn sets(script: &mut Script, count: u64, lease_ms: u64) -> SessionId {
+fn create_waiting_sets(script: &mut Script, count: u64, lease_ms: u64) -> SessionId {
     let [holder, other] = [1, 2].map(|nonce| script.open(nonce, 3_600_000));
     script.acquire(holder, "item", X);
     for nonce in 0..count {
@@ -74,31 +74,31 @@ fn sets(script: &mut Script, count: u64, lease_ms: u64) -> SessionId {
 }
 
 /// The number of steps that an acquire and a release take.
-fn steps_of_use(script: &mut Script, session: SessionId) -> u64 {
-    steps_of(|| {
+fn acquire_release_steps(script: &mut Script, session: SessionId) -> u64 {
+    count_steps(|| {
         let held = token(&script.acquire(session, "config", S));
         script.release(session, "config", held, None);
     })
 }
 
 #[test]
-fn using_a_lock_costs_the_same_if_very_many_lock_sets_wait_for_it_shared() {
+fn lock_cost_does_not_grow_with_the_number_of_sets_waiting_for_it_in_shared_mode() {
     let steps = |count| {
         let mut script = Script::new();
-        let user = sets(&mut script, count, 3_600_000);
-        steps_of_use(&mut script, user)
+        let user = create_waiting_sets(&mut script, count, 3_600_000);
+        acquire_release_steps(&mut script, user)
     };
     assert_eq!(steps(10), steps(1_000));
 }
 
 #[test]
-fn sweeps_remove_the_lock_sets_of_sessions_that_died_together_and_look_at_each_once() {
+fn sweeps_remove_the_lock_sets_of_sessions_that_died_together_and_visit_each_once() {
     let steps = |count| {
         let mut script = Script::new();
-        let user = sets(&mut script, count, 500);
+        let user = create_waiting_sets(&mut script, count, 500);
         script.pass(600, &[]);
-        let used = steps_of_use(&mut script, user);
-        let swept = steps_of(|| {
+        let used = acquire_release_steps(&mut script, user);
+        let swept = count_steps(|| {
             while script.machine.needs_sweep() {
                 script.apply(&Op::Sweep);
             }
@@ -113,7 +113,7 @@ fn sweeps_remove_the_lock_sets_of_sessions_that_died_together_and_look_at_each_o
 }
 
 #[test]
-fn each_waiter_of_a_shared_group_is_looked_at_once_when_the_group_is_granted() {
+fn granting_a_group_of_shared_waiters_visits_each_waiter_once() {
     let steps = |count: u64| {
         let mut script = Script::new();
         let holder = script.open(1, 60_000);
@@ -123,7 +123,7 @@ fn each_waiter_of_a_shared_group_is_looked_at_once_when_the_group_is_granted() {
             script.acquire(waiter, "a", if nonce == count { X } else { S });
         }
         script.machine.take_effects();
-        let steps = steps_of(|| drop(script.release(holder, "a", held, None)));
+        let steps = count_steps(|| drop(script.release(holder, "a", held, None)));
         let told = granted(&script.machine.take_effects());
         assert_eq!((told.len() as u64, told[0].1), (count, true), "each grant says that another session waits");
         steps

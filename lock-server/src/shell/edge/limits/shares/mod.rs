@@ -36,11 +36,11 @@ const SHARED_OPS: u32 = 256;
 /// wait for the flush rather than for each other.
 const SHARED_STEP_US: u64 = 10_000;
 /// With at most this many ops in flight, a call's latency is that of a commit.
-const CALM_OPS: usize = 32;
+const LOW_LOAD_OPS: usize = 32;
 /// Under load, a call that is answered faster than this was rejected, and says nothing about commits.
 const COMMIT_MIN: Duration = Duration::from_micros(200);
 /// How long after an op an identity still counts as working.
-const WORKING_TIME: Duration = Duration::from_secs(5);
+const ACTIVE_TIME: Duration = Duration::from_secs(5);
 /// The member's window for each lane, in ops.
 const MEMBER_OPS: [u32; 3] = [40 << 10, 16 << 10, 4 << 10];
 const _: () = assert!(((MEMBER_OPS[0] + MEMBER_OPS[1] + MEMBER_OPS[2]) as usize) < rsm::limits::WAITING_MAX_COMMANDS);
@@ -52,11 +52,11 @@ const BACKLOG_OPS: u32 = 32 << 10;
 /// Weight of a query, in ops.
 const QUERY_OPS: u32 = 128;
 /// Bytes that an identity may read per turn of the network thread while no other identity is connected.
-const ALONE_TURN_BYTES: usize = 32 << 10;
+const SOLO_TURN_BYTES: usize = 32 << 10;
 /// The same while another identity is connected.
 const SHARED_TURN_BYTES: usize = 1 << 10;
 /// One in this many of the member's connections is held in reserve.
-const RESERVE_PART: usize = 16;
+const RESERVE_DIVISOR: usize = 16;
 /// An identity with this many connections gets none of the reserve.
 const FEW_CONNECTIONS: usize = 8;
 
@@ -115,7 +115,7 @@ pub(crate) struct Room {
     pub(crate) weight: u32,
     _permits: [OwnedSemaphorePermit; 3],
     taken_at: Instant,
-    /// See [`CALM_OPS`].
+    /// See [`LOW_LOAD_OPS`].
     is_calm: bool,
 }
 
@@ -141,7 +141,7 @@ impl Shares {
     /// member forwarding this connection is down to its last ones.
     pub(crate) fn admit(&self, identity: &str, is_path_full: bool) -> Result<(), String> {
         let own = self.identities.lock().get(identity).map_or(0, |(_, connections)| *connections);
-        let unreserved = self.connections_max - self.connections_max / RESERVE_PART;
+        let unreserved = self.connections_max - self.connections_max / RESERVE_DIVISOR;
         if own < FEW_CONNECTIONS || (!is_path_full && self.connections.load(Relaxed) < unreserved) {
             Ok(())
         } else {
@@ -156,14 +156,14 @@ impl Shares {
     pub(crate) fn join(self: &Arc<Self>, identity: Option<Arc<str>>) -> ConnectionShare {
         self.connections.fetch_add(1, Relaxed);
         let share = match identity {
-            None => Share::new(None, ALONE_TURN_BYTES),
+            None => Share::new(None, SOLO_TURN_BYTES),
             Some(identity) => {
                 let mut identities = self.identities.lock();
                 let entry = identities.entry(Arc::clone(&identity));
                 let (share, connections) = entry.or_insert_with(|| (Share::new(Some(identity), SHARED_TURN_BYTES), 0));
                 *connections += 1;
                 let share = Arc::clone(share);
-                set_turns(&identities);
+                update_read_shares(&identities);
                 share
             }
         };
@@ -173,7 +173,7 @@ impl Shares {
 
     /// Under load, a call's latency can only shrink the shared window. Otherwise a long queue would allow an even
     /// longer one.
-    fn note_commit(&self, time: Duration, is_calm: bool) {
+    fn record_commit_latency(&self, time: Duration, is_calm: bool) {
         let more = time.as_micros() * u128::from(SHARED_OPS) / u128::from(SHARED_STEP_US);
         let ops = SHARED_OPS + more.min(IDENTITY_OPS.into()) as u32;
         if is_calm {
@@ -195,8 +195,8 @@ impl Shares {
 }
 
 /// Call this after every change. The bytes per turn only change when the second identity comes or goes.
-fn set_turns(identities: &BTreeMap<Arc<str>, (Arc<Share>, usize)>) {
-    let bytes = if identities.len() == 1 { ALONE_TURN_BYTES } else { SHARED_TURN_BYTES };
+fn update_read_shares(identities: &BTreeMap<Arc<str>, (Arc<Share>, usize)>) {
+    let bytes = if identities.len() == 1 { SOLO_TURN_BYTES } else { SHARED_TURN_BYTES };
     for (share, _) in identities.values().take(2) {
         share.reads.set(bytes);
     }
@@ -222,15 +222,15 @@ impl ConnectionShare {
     }
 
     /// Takes room for these commands if no window makes them wait.
-    pub(crate) fn room_now(&self, lane: Lane, commands: &[Vec<u8>]) -> Option<Room> {
+    pub(crate) fn try_reserve_room(&self, lane: Lane, commands: &[Vec<u8>]) -> Option<Room> {
         let ops = weight(commands);
         let lane = lane as usize;
         let now = Instant::now();
         let allowed = self.allowed_ops(now);
         let permits = [
-            self.windows[lane].take_now(ops, allowed)?,
-            self.share.windows[lane].take_now(ops, allowed)?,
-            self.all.windows[lane].take_now(ops.max(CALL_OPS), u32::MAX)?,
+            self.windows[lane].try_take(ops, allowed)?,
+            self.share.windows[lane].try_take(ops, allowed)?,
+            self.all.windows[lane].try_take(ops.max(CALL_OPS), u32::MAX)?,
         ];
         Some(Room::new(&self.all, ops, permits, now))
     }
@@ -278,7 +278,7 @@ impl ConnectionShare {
             _ => *other = latest.replace((Arc::clone(own), now)),
         }
         match other {
-            Some((_, time)) if now - *time < WORKING_TIME => self.all.shared_ops.load(Relaxed),
+            Some((_, time)) if now - *time < ACTIVE_TIME => self.all.shared_ops.load(Relaxed),
             _ => IDENTITY_OPS,
         }
     }
@@ -298,7 +298,7 @@ impl Drop for ConnectionShare {
             Some((_, connections @ 2..)) => *connections -= 1,
             _ => drop(identities.remove(identity)),
         }
-        set_turns(&identities);
+        update_read_shares(&identities);
     }
 }
 
@@ -316,13 +316,13 @@ impl Window {
         (ops * self.size / allowed.min(self.size)).min(self.size)
     }
 
-    fn take_now(&self, ops: u32, allowed: u32) -> Option<OwnedSemaphorePermit> {
+    fn try_take(&self, ops: u32, allowed: u32) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.free).try_acquire_many_owned(self.permits(ops, allowed)).ok()
     }
 
     async fn take(&self, ops: u32, allowed: u32) -> OwnedSemaphorePermit {
         // The async version may yield even when there is room, and a cancel could then drop the call.
-        if let Some(permit) = self.take_now(ops, allowed) {
+        if let Some(permit) = self.try_take(ops, allowed) {
             return permit;
         }
         Arc::clone(&self.free).acquire_many_owned(self.permits(ops, allowed)).await.expect("no window is closed")
@@ -331,13 +331,13 @@ impl Window {
 
 impl Room {
     fn new(all: &Arc<Shares>, weight: u32, permits: [OwnedSemaphorePermit; 3], taken_at: Instant) -> Self {
-        let is_calm = all.windows.iter().map(Window::used).sum::<usize>() <= CALM_OPS;
+        let is_calm = all.windows.iter().map(Window::used).sum::<usize>() <= LOW_LOAD_OPS;
         Room { all: Arc::clone(all), weight, _permits: permits, taken_at, is_calm }
     }
 
     /// Frees the room, because its ops were answered at this time.
     pub(crate) fn free(self, now: Instant) {
-        self.all.note_commit(now - self.taken_at, self.is_calm);
+        self.all.record_commit_latency(now - self.taken_at, self.is_calm);
     }
 }
 

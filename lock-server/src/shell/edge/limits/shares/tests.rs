@@ -14,7 +14,7 @@ fn join(shares: &Arc<Shares>, identity: Option<&str>, connections: usize) -> Vec
 
 /// Takes room for batches until each connection has to wait.
 fn fill(connections: &[ConnectionShare], lane: Lane) -> Vec<Room> {
-    let rooms = |share| std::iter::from_fn(move || ConnectionShare::room_now(share, lane, &batch()));
+    let rooms = |share| std::iter::from_fn(move || ConnectionShare::try_reserve_room(share, lane, &batch()));
     connections.iter().flat_map(rooms).collect()
 }
 
@@ -30,13 +30,13 @@ fn neither_a_connection_nor_an_identity_takes_the_whole_queue() {
     drop(taken);
     assert_eq!(fill(&greedy, Lane::Acquire).len(), 1, "another identity works");
     for (_, time) in shares.latest.lock().iter_mut().flatten() {
-        *time -= WORKING_TIME;
+        *time -= ACTIVE_TIME;
     }
     assert_eq!(fill(&greedy, Lane::Acquire).len() * 256, 16_384, "it works alone again");
 }
 
 #[test]
-fn releases_and_operators_get_in_while_acquires_fill_the_queue() {
+fn releases_and_operator_calls_are_admitted_while_acquires_fill_the_queue() {
     let shares = Shares::new(1000);
     let connections = join(&shares, None, 20);
     let taken = [Lane::Acquire, Lane::Release, Lane::Operator].map(|lane| fill(&connections, lane));
@@ -45,7 +45,7 @@ fn releases_and_operators_get_in_while_acquires_fill_the_queue() {
 }
 
 #[test]
-fn an_identity_leaves_queries_to_the_others() {
+fn one_identity_cannot_use_up_the_query_capacity() {
     let shares = Shares::new(1000);
     let [greedy, operator] = ["greedy", "operator"].map(|name| shares.join(Some(name.into())));
     let turns = || std::iter::from_fn(|| greedy.query_turn().now_or_never()).collect::<Vec<_>>();
@@ -66,10 +66,10 @@ fn a_connection_with_too_many_waiting_ops_is_refused_as_busy() {
 }
 
 #[test]
-fn a_call_of_any_size_gets_in_and_a_later_call_does_not_overtake_it() {
+fn a_call_of_any_size_is_admitted_and_a_later_call_does_not_overtake_it() {
     let connections = join(&Shares::new(1000), None, 1);
     let large = vec![vec![0; 64 << 10]; 256];
-    let first = connections[0].room_now(Lane::Acquire, &batch());
+    let first = connections[0].try_reserve_room(Lane::Acquire, &batch());
     let mut waiting = Box::pin(connections[0].room(Lane::Acquire, &large));
     assert!(waiting.as_mut().now_or_never().is_none() && fill(&connections, Lane::Acquire).is_empty());
     drop(first);
@@ -77,12 +77,12 @@ fn a_call_of_any_size_gets_in_and_a_later_call_does_not_overtake_it() {
 }
 
 #[test]
-fn the_shared_window_grows_with_the_time_of_a_commit_but_not_with_that_of_a_queue() {
+fn the_shared_window_grows_with_commit_latency_but_not_with_queueing_delay() {
     let shares = Shares::new(1000);
     let one = join(&shares, Some("one"), 1);
     let other = join(&shares, Some("other"), 1);
     for (ops, grows) in [(256, false), (1, true)] {
-        let room = one[0].room_now(Lane::Acquire, &batch()[..ops]).expect("room");
+        let room = one[0].try_reserve_room(Lane::Acquire, &batch()[..ops]).expect("room");
         room.free(Instant::now() + Duration::from_millis(30));
         assert_eq!(fill(&other, Lane::Acquire).len() >= 4, grows);
     }

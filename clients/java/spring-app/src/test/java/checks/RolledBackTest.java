@@ -42,7 +42,7 @@ class RolledBackTest {
 
     /** The second run could not insert the account if the first had committed. */
     @RepeatedTest(2)
-    void onlyAFailedBlockIsUndone() {
+    void onlyAFailedFencedSectionIsRolledBack() {
         entities.persist(new Account());
         fenced.run(guard, () -> entities.find(Account.class, 0).balance += 1);
         assertThrows(
@@ -56,7 +56,7 @@ class RolledBackTest {
     }
 
     @Test
-    void aCaughtFailureOfAServiceRollsTheBlockBack(@Autowired Bank.Service service) {
+    void aCaughtServiceFailureRollsBackTheFencedSection(@Autowired Bank.Service service) {
         Runnable failure = () -> {
             throw new InUseException("other");
         };

@@ -89,7 +89,7 @@ final class Driver {
             Driver driver = new Driver(client, arguments[0]);
             while (INPUT.hasNextLine()) {
                 try {
-                    OUTPUT.println(driver.obey(INPUT.nextLine()));
+                    OUTPUT.println(driver.handleCommand(INPUT.nextLine()));
                 } catch (SQLException | RuntimeException e) {
                     OUTPUT.println(("error " + kind(e) + " " + e + " " + e.getCause()).replace('\n', ' '));
                 }
@@ -110,7 +110,7 @@ final class Driver {
         };
     }
 
-    private String obey(String line) throws SQLException, InterruptedException {
+    private String handleCommand(String line) throws SQLException, InterruptedException {
         String verb = line.split(" ", 2)[0];
         String argument = line.substring(verb.length()).strip();
         switch (verb) {
@@ -193,7 +193,7 @@ final class Driver {
         OUTPUT.println("ok");
         for (String line = INPUT.nextLine(); !line.equals("end"); line = INPUT.nextLine()) {
             try {
-                OUTPUT.println(obey(line));
+                OUTPUT.println(handleCommand(line));
             } catch (SQLException | InterruptedException e) {
                 throw new IllegalStateException(e);
             }

@@ -6,7 +6,7 @@ use lock_protocol::{LockName, Refusal, Resource, SessionId};
 use super::state::{Holder, Model, NEVER, Record, Role, Session, tick_cap_us};
 use crate::core::machine::quota_reached;
 
-const PROMISE_MAX_US: u64 = 15 * 60 * 1_000_000;
+const GUARANTEE_MAX_US: u64 = 15 * 60 * 1_000_000;
 
 pub(super) type Answer = Result<ReservationAnswer, Refusal>;
 
@@ -189,7 +189,7 @@ impl Model {
             Term::Forever => NEVER,
         };
         self.lengthen(id, term_us);
-        let promise_ms = if wants_promise { self.guarantee(id, term_us.min(PROMISE_MAX_US)) } else { None };
+        let promise_ms = if wants_promise { self.guarantee(id, term_us.min(GUARANTEE_MAX_US)) } else { None };
         Reserved { reservation: self.describe(id), is_new: false, promise_ms, replaced: None }
     }
 
@@ -226,7 +226,7 @@ impl Model {
         let Some(record) = self.record(id).cloned() else { return Ok(ReservationAnswer::Found(Vec::new())) };
         let freed = self.describe(id);
         for session in self.sessions.clone() {
-            if self.is_repetition(&session, &record) {
+            if self.is_repeated_take(&session, &record) {
                 self.session_mut(session.id).role = Some(Role::Obsolete);
             }
         }
@@ -235,7 +235,7 @@ impl Model {
     }
 
     /// Whether the session's take is asking for this reservation, and so must not recreate it after it is freed (L41).
-    fn is_repetition(&self, session: &Session, record: &Record) -> bool {
+    fn is_repeated_take(&self, session: &Session, record: &Record) -> bool {
         let Some(Role::Taker(answered)) = session.role else { return false };
         // A take queued behind a forced reservation is asking for a new one.
         if session.holder != record.holder || record.is_forced {

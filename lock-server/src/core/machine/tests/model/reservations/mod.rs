@@ -55,7 +55,7 @@ const CASES: &[&str] = &[
 ];
 
 #[test]
-fn reservations_do_the_same_as_the_model_over_random_ops() {
+fn reservations_match_the_model_on_random_ops() {
     let mut reached = BTreeSet::new();
     for seed in 0..short_or_long(12, 60) {
         let mut run = Run::new(seed);

@@ -59,7 +59,7 @@ impl Run {
     /// Executes at most one op.
     pub(super) fn step(&mut self) {
         match self.random.below(100) {
-            0..40 => self.step_of_session(),
+            0..40 => self.step_random_session(),
             40..70 => self.call_without_session(),
             70..73 => self.force(),
             73..94 => self.tick(),
@@ -95,7 +95,7 @@ impl Run {
         self.compare_states();
     }
 
-    fn step_of_session(&mut self) {
+    fn step_random_session(&mut self) {
         let Some(&session) = self.model.sessions.get(self.random.index(SESSIONS_MAX)) else {
             let holder = self.pick(&HOLDERS);
             self.open_on_machine(holder.identity, LEASE_US / 1000);

@@ -102,7 +102,7 @@ public final class Builder {
      * @return this builder
      */
     public Builder connectTimeout(Duration timeout) {
-        connectTimeout = bounded("connectTimeout", timeout);
+        connectTimeout = boundedDuration("connectTimeout", timeout);
         isConnectTimeoutSet = true;
         return this;
     }
@@ -130,7 +130,7 @@ public final class Builder {
             throw new IllegalArgumentException("the cache size must not be negative, but it is " + locks);
         }
         cacheLocks = locks;
-        cacheIdle = bounded("the idle time", idle);
+        cacheIdle = boundedDuration("the idle time", idle);
         return this;
     }
 
@@ -294,13 +294,13 @@ public final class Builder {
     }
 
     /** A test cluster takes precedence over the cluster in the environment variable. */
-    private @Nullable Credentials line() {
+    private @Nullable Credentials credentialsLine() {
         String line = TestHooks.hasCluster() ? "" : variable("LOCK_CREDENTIALS", "");
         return line.isEmpty() ? credentials : Credentials.parse("LOCK_CREDENTIALS", line);
     }
 
     private @Nullable Tls tlsSettings() {
-        Credentials line = line();
+        Credentials line = credentialsLine();
         Supplier<SSLContext> source = contexts != null ? contexts : defaultFiles(line);
         if (source == null) {
             return null;
@@ -334,7 +334,7 @@ public final class Builder {
 
     private List<Endpoint> defaultEndpoints() {
         List<Endpoint> ofTest = credentials == null ? TestHooks.defaultEndpoints() : null;
-        Credentials line = line();
+        Credentials line = credentialsLine();
         String fallback = line != null ? line.endpoints() : DEV_CLUSTER;
         try {
             return ofTest != null ? ofTest : parse(variable("LOCK_ENDPOINTS", fallback));
@@ -369,19 +369,19 @@ public final class Builder {
     }
 
     /** Rejects a negative duration, and caps it at 30 years so that no deadline overflows. */
-    static Duration bounded(String what, Duration time) {
+    static Duration boundedDuration(String what, Duration time) {
         if (time.isNegative()) {
             throw new IllegalArgumentException(what + " must not be negative, but it is " + Durations.readable(time));
         }
         return time.compareTo(LONGEST) > 0 ? LONGEST : time;
     }
 
-    /** Like {@link #bounded}, but also rejects zero, which would give the caller a lock that is already lost. */
+    /** Like {@link #boundedDuration}, but also rejects zero, which would give the caller a lock that is already lost. */
     static Duration maxHold(Duration time) {
         if (time.isZero()) {
             throw new IllegalArgumentException("maxHold (or ShedLock's lockAtMostFor) must be greater than 0; "
                     + "omit maxHold to hold without a limit");
         }
-        return bounded("maxHold", time);
+        return boundedDuration("maxHold", time);
     }
 }

@@ -82,7 +82,7 @@ final class Cache {
         if (caching == Caching.HOT) {
             Grant grant = lock.heldGrant();
             grant.isOnTrial =
-                    heat.onAcquisition(lock.name, clerk.now, grant.waited) && trials.favours(lock.name, grant.token);
+                    heat.onAcquisition(lock.name, clerk.now, grant.waited) && trials.getsTrial(lock.name, grant.token);
             if (!grant.isOnTrial) {
                 return false;
             }

@@ -130,7 +130,7 @@ final class Claim extends LockWaiter implements Outbox.Handler {
     }
 
     /** Returns this claim if it is still waiting, or else the next claim with the same ticket. */
-    private Optional<Claim> heir() {
+    private Optional<Claim> nextWaitingClaim() {
         return locks.get(0).claims().stream()
                 .filter(other -> Arrays.equals(other.ticket.secret, ticket.secret))
                 .findFirst();
@@ -142,7 +142,7 @@ final class Claim extends LockWaiter implements Outbox.Handler {
      */
     @Override
     public Outbox.Entry repeat(Outbox.Entry entry, Outbox outbox) {
-        return heir().isPresent() ? entry : locks.get(0).cancel(outbox, entry.request.number());
+        return nextWaitingClaim().isPresent() ? entry : locks.get(0).cancel(outbox, entry.request.number());
     }
 
     /** The session keeps its place in the primary's queue unless the claim is granted. */
@@ -154,7 +154,7 @@ final class Claim extends LockWaiter implements Outbox.Handler {
         switch (outcome.kind()) {
             case GRANTED -> {
                 lock.onAcquire(new LocalLock.Place(asked, Mode.EXCLUSIVE, false), outcome);
-                heir().ifPresent(heir -> heir.own = lock.grant);
+                nextWaitingClaim().ifPresent(heir -> heir.own = lock.grant);
             }
             // A release acknowledges the forced release, and the claim is then resent.
             case ALREADY_HELD -> lock.onForced(outcome.token());

@@ -211,7 +211,7 @@ final class Clerk {
     }
 
     /** Whether the lease is valid at the given monotonic time. This does not need the mutex. */
-    boolean isLeased(long mono) {
+    boolean isLeaseValid(long mono) {
         Session current = session;
         return failure == null
                 && current != null
@@ -226,8 +226,8 @@ final class Clerk {
             return;
         }
         Session current = openSession();
-        if (current.lease.hasNewLead(now, wall)) {
-            current.lease = current.lease.withLead(mono(), wall);
+        if (current.lease.hasNewWallOffset(now, wall)) {
+            current.lease = current.lease.withWallOffset(mono(), wall);
             ticker.soon();
         }
         long left = current.lease.left(now, wall);
@@ -238,7 +238,7 @@ final class Clerk {
             for (HoldState hold : holds()) {
                 // If the wall clock has jumped, users still get the rest of the lease to stop.
                 hold.guaranteed = Math.max(hold.guaranteed, current.lease.deadline());
-                hold.onLeaseEnded(-left);
+                hold.onLeaseExpired(-left);
             }
             log(
                     Level.WARNING,
@@ -312,7 +312,7 @@ final class Clerk {
     /** Returns the error for a call that no primary served. If the cluster is full, its cause identifies the limit. */
     PlumeriaException unavailable(String name, boolean isTimeout) {
         String failures = keeper.route.failures();
-        UnavailableException failure = new UnavailableException(name, failures, isTimeout, keeper.route.remedy());
+        UnavailableException failure = new UnavailableException(name, failures, isTimeout, keeper.route.connectHint());
         if (keeper.route.hasMetLimit()) {
             failure.initCause(new LimitException(name, failures));
         }
@@ -408,9 +408,9 @@ final class Clerk {
     }
 
     /** Whether the application has a valid guard that conflicts with this mode (L45). */
-    boolean isInUseAgainst(String name, Mode mode) {
+    boolean hasConflictingGuard(String name, Mode mode) {
         LocalLock lock = locks.get(name);
-        if (lock == null || !lock.isUsedAgainst(mode)) {
+        if (lock == null || !lock.hasConflictingUser(mode)) {
             return false;
         }
         Grant grant = lock.heldGrant();

@@ -56,7 +56,7 @@ final class Closing {
                 idleLocks(clerk).forEach(LocalLock::giveUp);
             }
         });
-        if (closeWhen(clerk, usersWait(clerk), () -> !clerk.sections.needSession())) {
+        if (closeWhen(clerk, userStopTimeout(clerk), () -> !clerk.sections.needSession())) {
             return;
         }
         clerk.log(Level.WARNING, "the client will close once its locks are released, or when the JVM exits", null);
@@ -76,18 +76,18 @@ final class Closing {
         }
         clerk.isClosing = true;
         clerk.failWaiters(clerk::closed);
-        clerk.holds().stream().filter(hold -> !hold.isOfHook()).forEach(users::add);
+        clerk.holds().stream().filter(hold -> !hold.belongsToHook()).forEach(users::add);
         users.forEach(hold -> hold.invalidate(Loss.CLOSED));
         return true;
     }
 
-    private static long usersWait(Clerk clerk) {
+    private static long userStopTimeout(Clerk clerk) {
         return Math.min(clerk.settings.lease().toNanos(), USERS_WAIT);
     }
 
     private static void end(Clerk clerk, Session session, List<HoldState> users) {
         boolean areUsersLeft = !clerk.await(
-                usersWait(clerk),
+                userStopTimeout(clerk),
                 () -> users.stream().noneMatch(hold -> hold.counts) && !clerk.sections.keepAnyGrant());
         List<LocalLock> idle = clerk.get(() -> idleLocks(clerk));
         if (areUsersLeft || clerk.settings.onRevoke() != null) {
@@ -113,7 +113,7 @@ final class Closing {
                             + "close all guards before the client",
                     null);
             clerk.await(clerk.get(clerk::answerTimeout), () -> idle.stream().allMatch(LocalLock::isBlank));
-        } else if (!tellCluster(clerk, session)) {
+        } else if (!closeOnCluster(clerk, session)) {
             throw clerk.unavailable("", false);
         }
     }
@@ -125,7 +125,7 @@ final class Closing {
     }
 
     /** Returns whether the cluster has ended the session. */
-    private static boolean tellCluster(Clerk clerk, Session session) {
+    private static boolean closeOnCluster(Clerk clerk, Session session) {
         if (clerk.session != session) {
             return true;
         }
@@ -181,7 +181,7 @@ final class Closing {
             return Optional.ofNullable(session);
         });
         abandoned.ifPresent(session -> {
-            tellCluster(clerk, session);
+            closeOnCluster(clerk, session);
             clerk.step(() -> {
                 if (clerk.session == session) {
                     clerk.endSession("the test simulated a loss");

@@ -61,12 +61,12 @@ final class Descriptors {
     private void refresh() {
         long began = Clerk.mono();
         if (began >= expires) {
-            room = countRoom();
+            room = countAvailable();
             expires = began + Math.min(VALID_FACTOR * (Clerk.mono() - began), VALID_MAX);
         }
     }
 
-    private long countRoom() {
+    private long countAvailable() {
         try (Stream<Path> open = Files.list(Path.of(processDirectory, "fd"))) {
             return readLimit() / 2 - open.count();
         } catch (NoSuchFileException | AccessDeniedException | NumberFormatException e) {

@@ -51,7 +51,7 @@ final class Dial {
                         .map(host -> new InetSocketAddress(host, endpoint.port()))
                         .toList();
         isResolving = false;
-        IOException failure = Route.silence();
+        IOException failure = Route.silenceError();
         for (SocketAddress address : addresses) {
             try {
                 Connection connection = new Connection(endpoint, address);
@@ -59,9 +59,10 @@ final class Dial {
                 if (isCancelled) {
                     cancel();
                 }
-                within(connection, timeout, connection::connect);
+                exchangeWithin(connection, timeout, connection::connect);
                 boolean isLast = address.equals(addresses.getLast());
-                within(connection, isLast ? welcomeTimeout : timeout, () -> connection.greet(tls, wanted, early));
+                exchangeWithin(
+                        connection, isLast ? welcomeTimeout : timeout, () -> connection.greet(tls, wanted, early));
                 return connection;
             } catch (IOException e) {
                 failure = e;
@@ -77,13 +78,13 @@ final class Dial {
         isCancelled = true;
         Connection connection = opening;
         if (connection != null) {
-            connection.close(Route.silence());
+            connection.close(Route.silenceError());
         }
     }
 
     /** Closes the connection if the exchange takes too long or fails. */
-    private static void within(Connection connection, long timeout, Exchange exchange) throws IOException {
-        Timer deadline = Timer.after(timeout, () -> connection.close(Route.silence()));
+    private static void exchangeWithin(Connection connection, long timeout, Exchange exchange) throws IOException {
+        Timer deadline = Timer.after(timeout, () -> connection.close(Route.silenceError()));
         try {
             exchange.run();
         } catch (IOException e) {

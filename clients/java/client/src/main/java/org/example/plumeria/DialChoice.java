@@ -108,7 +108,7 @@ final class DialChoice {
     }
 
     /** Whether this member is reported to be the primary. */
-    boolean isNamed(long member) {
+    boolean isReportedPrimary(long member) {
         return member == lead.member();
     }
 
@@ -154,7 +154,7 @@ final class DialChoice {
      * Whether waiting on a connection through a possible load balancer beats another dial, which may reach any member.
      */
     private boolean isWorthWaitingFor(Spare spare) {
-        if (isNamed(spare.member()) || isLateMember(spare.member())) {
+        if (isReportedPrimary(spare.member()) || isLateMember(spare.member())) {
             return true;
         }
         // A partitioned member holds each greeting for seconds, so a lease only has room for one such wait.
@@ -162,7 +162,7 @@ final class DialChoice {
     }
 
     /** Whether a dial, or a connection that postpones dials, leads to the reported primary. */
-    boolean hasWayToLead() {
+    boolean hasRouteToLead() {
         if (lead.equals(Lead.NONE)) {
             return false;
         }
@@ -181,7 +181,7 @@ final class DialChoice {
             }
         }
         // A DNS lookup can outlast the lease, and another address may lead to the same member.
-        return endpoint != null && pool.dialsOf(endpoint).stream().anyMatch(dial -> !dial.isResolving);
+        return endpoint != null && pool.dialsTo(endpoint).stream().anyMatch(dial -> !dial.isResolving);
     }
 
     /** Returns the next address to dial, or empty if none is left in this round. */
@@ -198,7 +198,7 @@ final class DialChoice {
     /** Whether a dial or a connection postpones the next dial of this address. */
     private boolean isCovered(Endpoint endpoint) {
         // A load balancer may have routed the current dial to a hung member.
-        if (!pool.dialsOf(endpoint).isEmpty() && !mayBeBalancer(endpoint)) {
+        if (!pool.dialsTo(endpoint).isEmpty() && !mayBeBalancer(endpoint)) {
             return true;
         }
         if (left != null && isLateAddress(endpoint) && mayServe(left.member())) {

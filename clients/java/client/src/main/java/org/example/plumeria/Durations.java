@@ -15,7 +15,7 @@ final class Durations {
     /** Returns a string such as "30 ms", "1.5 s" or "2 min 30 s", with at most one decimal place or two units. */
     static String readable(Duration duration) {
         BigDecimal seconds = BigDecimal.valueOf(duration.getSeconds()).add(BigDecimal.valueOf(duration.getNano(), 9));
-        return duration.isZero() ? "0 s" : (duration.isNegative() ? "-" : "") + positive(seconds.abs());
+        return duration.isZero() ? "0 s" : (duration.isNegative() ? "-" : "") + formatPositive(seconds.abs());
     }
 
     /**
@@ -32,7 +32,7 @@ final class Durations {
         throw new IllegalArgumentException(looksValid ? rule : rule + ", not " + shown);
     }
 
-    private static String positive(BigDecimal seconds) {
+    private static String formatPositive(BigDecimal seconds) {
         // Round first, so that 999.96 ms becomes "1 s" rather than "1000 ms".
         BigDecimal count = seconds.movePointRight(9);
         for (String unit : SMALL_UNITS) {

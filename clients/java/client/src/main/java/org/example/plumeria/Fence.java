@@ -248,12 +248,12 @@ public final class Fence {
         String tag = FenceAttempts.present(db, hold);
         db.setTag();
         Mistakes mistakes = hold.state.clerk.mistakes;
-        long activityIfUnused = mistakes.beforeBlock(db, hold.state);
+        long activityIfUnused = mistakes.beforeFencedWork(db, hold.state);
         OPEN_TAGS.add(tag);
         FenceAttempts.onWorkBegins();
         try {
             T result = new FenceGate(connection, hold.name()).run(work);
-            if (!mistakes.afterBlock(db, hold.name(), tag, activityIfUnused)) {
+            if (!mistakes.afterFencedWork(db, hold.name(), tag, activityIfUnused)) {
                 throw new FenceException(hold.name(), ENDED);
             }
             db.checkNotReplayed();

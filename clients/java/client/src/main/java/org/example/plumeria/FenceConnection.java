@@ -109,7 +109,7 @@ final class FenceConnection {
     }
 
     /** Like {@link #hasTag}, but returns the transaction's activity count, or empty if the transaction has ended. */
-    OptionalLong examine(String id) throws SQLException {
+    OptionalLong activityIfOpen(String id) throws SQLException {
         if (dialect != Dialect.POSTGRESQL) {
             return hasTag(id) ? OptionalLong.of(mysqlActivity()) : OptionalLong.empty();
         }

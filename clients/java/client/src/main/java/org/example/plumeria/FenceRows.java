@@ -51,8 +51,8 @@ final class FenceRows {
 
     /** Throws unless all holds are valid. */
     FenceRows(Hold hold, Hold... others) {
-        presentations.addAll(presentations(hold));
-        Arrays.stream(others).forEach(other -> presentations.addAll(presentations(other)));
+        presentations.addAll(presentedRows(hold));
+        Arrays.stream(others).forEach(other -> presentations.addAll(presentedRows(other)));
         presentations.sort(Comparator.comparing(Presentation::name, Names.ORDER).thenComparingInt(Presentation::slot));
     }
 
@@ -107,7 +107,7 @@ final class FenceRows {
         try (PreparedStatement query = db.prepare(FenceSql.POSTGRESQL_RAISE.replace(ONE_ROW, placeholders), values);
                 ResultSet rows = query.executeQuery()) {
             for (Presentation presentation : batch) {
-                judgeNext(presentation, rows);
+                checkNextRow(presentation, rows);
             }
             return rows.getString("mark");
         } catch (SQLException e) {
@@ -122,16 +122,16 @@ final class FenceRows {
         db.update(FenceSql.SQLITE_RAISE, presentation.values().toArray());
         try (PreparedStatement query = db.prepare(FenceSql.SQLITE_READ, presentation.name(), presentation.slot());
                 ResultSet rows = query.executeQuery()) {
-            judgeNext(presentation, rows);
+            checkNextRow(presentation, rows);
         }
     }
 
     /** The next row must match the presentation's name, or else two locks are sharing a fence. */
-    private static void judgeNext(Presentation presentation, ResultSet rows) throws SQLException {
+    private static void checkNextRow(Presentation presentation, ResultSet rows) throws SQLException {
         if (!rows.next() || !rows.getString("name").equals(presentation.name())) {
             throw new FenceException(presentation.name(), WRONG_TABLE);
         }
-        judge(presentation, rows);
+        checkStoredRow(presentation, rows);
     }
 
     /**
@@ -148,7 +148,7 @@ final class FenceRows {
             } else if (!Arrays.equals(row.getBytes("name"), name) || row.getLong("is_innodb") == 0) {
                 throw new FenceException(presentation.name(), WRONG_TABLE);
             }
-            judge(presentation, row);
+            checkStoredRow(presentation, row);
             long uses = row.getLong("uses");
             if (db.update(
                             FenceSql.MYSQL_RAISE,
@@ -163,7 +163,7 @@ final class FenceRows {
         }
     }
 
-    private static List<Presentation> presentations(Hold hold) {
+    private static List<Presentation> presentedRows(Hold hold) {
         // Read the token first, so that if the hold is still valid, the token was read before the release.
         long token = hold.token();
         return hold.state.clerk.get(() -> {
@@ -196,7 +196,7 @@ final class FenceRows {
     }
 
     /** A writer's token must be at least {@code seen}, and a reader's at least {@code written}. */
-    private static void judge(Presentation presentation, ResultSet row) throws SQLException {
+    private static void checkStoredRow(Presentation presentation, ResultSet row) throws SQLException {
         long greatest = row.getLong(presentation.isReader() ? WRITTEN_COLUMN : SEEN_COLUMN);
         Guard fake = presentation.hold() instanceof Guard guard && guard.isFake() ? guard : null;
         if (greatest <= presentation.token() || (fake != null && fake.hasAnyToken)) {

@@ -42,7 +42,7 @@ public sealed class Hold permits Guard, Permit {
      * {@return whether the hold is currently valid} This reads the clock, and does not guarantee that it stays valid.
      */
     public boolean isValid() {
-        return state.isValidForProgram();
+        return state.isValidForApplication();
     }
 
     /**
@@ -51,7 +51,7 @@ public sealed class Hold permits Guard, Permit {
      * @throws LockLostException if it is lost or suspended
      */
     public void check() {
-        if (!state.isValidForProgram()) {
+        if (!state.isValidForApplication()) {
             state.checkNotLost("");
             throw LockLostException.suspended(name());
         }
@@ -77,7 +77,7 @@ public sealed class Hold permits Guard, Permit {
      * @throws InterruptedException if the thread is interrupted while waiting
      */
     public void confirm(Duration timeout) throws InterruptedException {
-        long limit = Builder.bounded("the timeout", timeout).toNanos();
+        long limit = Builder.boundedDuration("the timeout", timeout).toNanos();
         if (state.outage != null) {
             state.outage.confirm(true, limit);
         } else {
@@ -87,7 +87,7 @@ public sealed class Hold permits Guard, Permit {
 
     /** {@return how long nobody else can acquire the lock, unless you release it; zero if the hold is invalid} */
     public Duration validFor() {
-        return Duration.ofNanos(state.clerk.get(state::promise));
+        return Duration.ofNanos(state.clerk.get(state::guaranteeRemaining));
     }
 
     /**

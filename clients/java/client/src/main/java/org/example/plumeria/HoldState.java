@@ -139,13 +139,13 @@ final class HoldState {
     void onRunConfirmed() {
         clerk.step(() -> {
             isUnused = false;
-            clerk.tries.onGivenOut(this);
+            clerk.tries.onHandedOut(this);
             // Only now do waiters with a timeout learn that the lock is in use.
             locks.forEach(clerk::touch);
         });
     }
 
-    boolean isOfHook() {
+    boolean belongsToHook() {
         return grants.isEmpty() && permit == null;
     }
 
@@ -158,7 +158,7 @@ final class HoldState {
     }
 
     /** Returns how long the user may rely on the grant, and keeps the grant for that long (L28). */
-    long promise() {
+    long guaranteeRemaining() {
         long left = updatedLoss() == null && !isSuspended() ? Math.min(clerk.leaseLeft(), deadline - clerk.now) : 0;
         if (left == 0 && outage != null) {
             outage.wasSeenInvalid = true;
@@ -183,14 +183,14 @@ final class HoldState {
      */
     boolean isValid() {
         long now = Clerk.mono();
-        if (loss == null && (now >= deadline || !clerk.isLeased(now) || isSuspended())) {
+        if (loss == null && (now >= deadline || !clerk.isLeaseValid(now) || isSuspended())) {
             return clerk.get(() -> updatedLoss() == null && !isSuspended());
         }
         return loss == null;
     }
 
     /** An application that sees a suspension may cut its work short, so this read is recorded. */
-    boolean isValidForProgram() {
+    boolean isValidForApplication() {
         boolean isValid = isValid();
         if (!isValid && outage != null) {
             outage.wasSeenInvalid = true;
@@ -223,7 +223,7 @@ final class HoldState {
         if (lost == Loss.MAX_HOLD && !maxHold.isZero()) {
             return "its maximum hold time of " + Durations.readable(maxHold)
                     + " has expired; increase maxHold if the work needs longer";
-        } else if (lost != Loss.LEASE_ENDED || isOfHook()) {
+        } else if (lost != Loss.LEASE_ENDED || belongsToHook()) {
             return lost.text;
         }
         String reason = outage != null ? outage.cause : lost.text + REMEDY;
@@ -263,7 +263,7 @@ final class HoldState {
      * Suspends the hold if it has a grace period, and otherwise marks it as lost. {@code since} is the time since the
      * lease ran out.
      */
-    void onLeaseEnded(long since) {
+    void onLeaseExpired(long since) {
         if (outage != null && loss == null) {
             outage.suspend(since);
         } else {
@@ -287,7 +287,7 @@ final class HoldState {
         return loss;
     }
 
-    boolean isPastTimeToStop() {
+    boolean isPastStopDeadline() {
         return clerk.now - deadline >= timeToStop;
     }
 
@@ -418,7 +418,7 @@ final class HoldState {
     }
 
     /** Reports a run that got its lock but did not start. The failure is null if the run was skipped. */
-    void reportNoRun(@Nullable Throwable failure) {
+    void reportUnstartedRun(@Nullable Throwable failure) {
         if (usage != null) {
             clerk.step(() ->
                     report(failure == null ? Listener.Outcome.SKIPPED : Usage.outcomeOf(failure, Listener.Kind.RUN)));

@@ -87,7 +87,7 @@ final class Hooks {
         hold.stopCounting();
         if (wasValid && failure != null) {
             lastFailure = failure;
-            clerk.after(Pace.doubled(PAUSE_MIN, lock.heldGrant().failures++, PAUSE_MAX), () -> resume(lock));
+            clerk.after(Pace.exponentialBackoff(PAUSE_MIN, lock.heldGrant().failures++, PAUSE_MAX), () -> resume(lock));
             return;
         }
         if (wasValid) {

@@ -93,7 +93,7 @@ final class Inquiry {
     }
 
     private void pause() {
-        timer = clerk.after(Pace.doubled(PAUSE_MIN, pauses++, PAUSE_MAX), this::askAgain);
+        timer = clerk.after(Pace.exponentialBackoff(PAUSE_MIN, pauses++, PAUSE_MAX), this::askAgain);
     }
 
     /** Returns false if the client cannot ask at the moment. */

@@ -90,9 +90,9 @@ public final class Job {
     }
 
     /** Returns the job for the period that a call made now would count towards. */
-    static Job regular(Plumeria client, String name, Duration period, Duration offset, Periods periods) {
+    static Job forCurrentPeriod(Plumeria client, String name, Duration period, Duration offset, Periods periods) {
         checkLength(period);
-        if (Builder.bounded("the offset", offset).compareTo(period) >= 0) {
+        if (Builder.boundedDuration("the offset", offset).compareTo(period) >= 0) {
             throw new IllegalArgumentException("the offset must be shorter than the period ("
                     + Durations.readable(period) + "), not " + Durations.readable(offset));
         }
@@ -120,7 +120,7 @@ public final class Job {
         }
         Duration length = Duration.between(start, end);
         Duration offset = Duration.ofMillis(start.toEpochMilli() % length.toMillis());
-        return new Job(regular(client, name, length, offset, Periods.REGULAR), retries, lock);
+        return new Job(forCurrentPeriod(client, name, length, offset, Periods.REGULAR), retries, lock);
     }
 
     /** {@return the start of the period} */
@@ -299,7 +299,7 @@ public final class Job {
         }
         boolean runs = false;
         try {
-            Answers.Mark seen = looks.awaitFirst();
+            Answers.Mark seen = looks.awaitFirstPoll();
             Run run = new Run(guard, start, end, retries);
             Answers.Mark other = seen != null ? seen : run.begin();
             Turn turn = other == null ? new Turn(Turn.Status.RUNS, null, run) : skippedFor(other);
@@ -307,11 +307,11 @@ public final class Job {
                 guard.state.onRunConfirmed();
                 runs = true;
             } else {
-                guard.state.reportNoRun(null);
+                guard.state.reportUnstartedRun(null);
             }
             return turn;
         } catch (InterruptedException | RuntimeException e) {
-            guard.state.reportNoRun(e);
+            guard.state.reportUnstartedRun(e);
             throw e;
         } finally {
             if (!runs) {

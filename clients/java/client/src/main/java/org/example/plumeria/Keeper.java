@@ -86,7 +86,7 @@ final class Keeper {
         if (clerk.now >= due) {
             advance();
         } else if (search == null) {
-            upkeep.offerDescriptorsIfDue();
+            upkeep.checkDescriptorsIfDue();
         }
     }
 
@@ -125,7 +125,7 @@ final class Keeper {
             onRecovered(link);
         }
         if (health == Health.SILENT) {
-            onDisconnected(link.connection.endpoint, Route.silence());
+            onDisconnected(link.connection.endpoint, Route.silenceError());
         }
     }
 
@@ -275,7 +275,7 @@ final class Keeper {
         pool.cancelDials(dial -> true);
         Link previous = clerk.link;
         if (previous != null) {
-            onDisconnected(previous.connection.endpoint, Route.silence());
+            onDisconnected(previous.connection.endpoint, Route.silenceError());
             previous.detach();
             if (previous.connection.isOpen()) {
                 keepAsSpare(previous);

@@ -27,19 +27,19 @@ record Lease(long length, long startMono, long startWall, long slept) {
 
     /** Time until the lease expires. Negative once it has expired. */
     long left(long mono, long wall) {
-        return deadline() - mono - Math.max(lead(mono, wall), slept);
+        return deadline() - mono - Math.max(wallOffset(mono, wall), slept);
     }
 
-    boolean hasNewLead(long mono, long wall) {
-        return lead(mono, wall) > slept + CLOCK_NOISE;
+    boolean hasNewWallOffset(long mono, long wall) {
+        return wallOffset(mono, wall) > slept + CLOCK_NOISE;
     }
 
     /** Read the wall-clock time first. Otherwise a pause between the two reads would count twice. */
-    Lease withLead(long mono, long wall) {
-        return new Lease(length, startMono, startWall, Math.max(lead(mono, wall), slept));
+    Lease withWallOffset(long mono, long wall) {
+        return new Lease(length, startMono, startWall, Math.max(wallOffset(mono, wall), slept));
     }
 
-    private long lead(long mono, long wall) {
+    private long wallOffset(long mono, long wall) {
         return (wall - startWall) - (mono - startMono);
     }
 }

@@ -380,7 +380,7 @@ final class Link {
 
     private boolean isInUse(Question question) {
         return question.session() == session.id
-                && clerk.isInUseAgainst(question.name(), question.isExclusive() ? Mode.EXCLUSIVE : Mode.SHARED);
+                && clerk.hasConflictingGuard(question.name(), question.isExclusive() ? Mode.EXCLUSIVE : Mode.SHARED);
     }
 
     boolean acceptsQuestion() {
@@ -440,7 +440,7 @@ final class Link {
     void onTick() {
         if (clerk.now >= nextKeepAlive()) {
             if (keepAlives.size() == KEEP_ALIVES_MAX) {
-                end(Route.silence());
+                end(Route.silenceError());
                 return;
             }
             keepAlive();

@@ -122,7 +122,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         return due == Due.FREEING && toRelease != 0;
     }
 
-    boolean isUsedAgainst(Mode mode) {
+    boolean hasConflictingUser(Mode mode) {
         return users > 0 && !isInHook && grant != null && (grant.mode == Mode.EXCLUSIVE || mode == Mode.EXCLUSIVE);
     }
 
@@ -234,7 +234,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         clerk.touch(this);
     }
 
-    /** Records a notice, keeping the latest grant and the latest revoke for {@link #takeNotices}. */
+    /** Records a notice, keeping the latest grant and the latest revoke for {@link #applyNotices}. */
     void onNotice(Notice notice) {
         if (notice.kind() == Notice.Kind.FORCED) {
             onForced(notice.token());
@@ -259,7 +259,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     /** Takes every action that the recorded facts allow. Only called by {@link Clerk#settle}. */
     void settle() {
         if (!isPending) {
-            takeNotices();
+            applyNotices();
             if (hasClaims()) {
                 claims().forEach(claim -> claim.settle(this));
             }
@@ -275,7 +275,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
             // If a lock set's request has lost its place or grant on this lock, it must request all its locks again.
             LockWaiter first = front();
             if (first != null && first.number != 0 && !isAssembling(first)) {
-                first.dissolve();
+                first.abandonSetRequest();
             }
         }
         if (isKeptForStaleSection()) {
@@ -303,7 +303,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     }
 
     /** Applies the recorded notices. The lock must have no pending request. */
-    private void takeNotices() {
+    private void applyNotices() {
         if (place != null && granted != null && granted.acquire() == place.number()) {
             onGranted(place, granted.token(), granted.flag());
         }
@@ -453,7 +453,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
             return Step.ACQUIRE;
         }
         // One request asks for all locks of a set (L19), so each of them must be ready for it.
-        return first.isGathered() ? Step.ACQUIRE_SET : Step.NONE;
+        return first.isSetReadyToSend() ? Step.ACQUIRE_SET : Step.NONE;
     }
 
     /** Whether a grant for this place would suit the waiter. Only single-lock waiters can inherit a place. */
@@ -472,16 +472,17 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         isPending |= step != Step.NONE;
         return switch (step) {
             case NONE -> null;
-            case RELEASE -> askRelease(outbox);
-            case CANCEL -> askCancel(outbox, Objects.requireNonNull(place));
+            case RELEASE -> requestRelease(outbox);
+            case CANCEL -> requestCancel(outbox, Objects.requireNonNull(place));
             case REPEAT -> askAgain(Objects.requireNonNull(place));
             case CLAIM -> claims().get(0).ask(outbox);
-            case ACQUIRE -> askAcquire(outbox, Objects.requireNonNull(front()).mode(this));
-            case ACQUIRE_SET -> Objects.requireNonNull(front()).askForSet(outbox);
+            case ACQUIRE ->
+                requestAcquire(outbox, Objects.requireNonNull(front()).mode(this));
+            case ACQUIRE_SET -> Objects.requireNonNull(front()).requestSet(outbox);
         };
     }
 
-    private Outbox.Entry askAcquire(Outbox outbox, Mode mode) {
+    private Outbox.Entry requestAcquire(Outbox outbox, Mode mode) {
         return outbox.number(
                 Command.acquire(name, mode == Mode.EXCLUSIVE),
                 then((number, outcome) -> onAcquire(new Place(number, mode, false), outcome)));
@@ -500,7 +501,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     }
 
     /** A cancel also ends the grant, if the primary has issued one in the meantime (L12). */
-    private Outbox.Entry askCancel(Outbox outbox, Place asked) {
+    private Outbox.Entry requestCancel(Outbox outbox, Place asked) {
         place = null;
         return cancel(outbox, asked.number());
     }
@@ -510,7 +511,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     }
 
     /** Builds the release or transfer. If possible, a release also requests the lock again for the first waiter. */
-    private Outbox.Entry askRelease(Outbox outbox) {
+    private Outbox.Entry requestRelease(Outbox outbox) {
         Map<LocalLock, Transfer> transfers = clerk.openSession().transfers;
         Transfer transfer = transfers.isEmpty() ? null : transfers.get(this);
         if (transfer != null && transfer.isDue()) {
@@ -520,7 +521,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         LockWaiter first = front();
         Mode next = first != null && !first.isSet() && grant == null && place == null ? first.mode(this) : null;
         if (next == null && token > forced) {
-            return askPlainRelease(outbox, token);
+            return requestPlainRelease(outbox, token);
         }
         return outbox.number(
                 next == null
@@ -536,7 +537,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     }
 
     /** Lets the next acquire follow without waiting for the answer, since a release cannot be rejected (L13). */
-    private Outbox.Entry askPlainRelease(Outbox outbox, long token) {
+    private Outbox.Entry requestPlainRelease(Outbox outbox, long token) {
         isPending = false;
         releasing = token;
         onReleased(token);

@@ -57,7 +57,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
     @Override
     InUseException inUse() {
         for (LocalLock lock : locks) {
-            if (lock.isUsedAgainst(mode(lock))) {
+            if (lock.hasConflictingUser(mode(lock))) {
                 return new InUseException(lock.name, "the lock is held elsewhere in this client");
             }
         }
@@ -116,7 +116,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
 
     /** This is not an error, because a maximum hold time or another thread can end the enclosing acquisition. */
     private void warnOfOwnSection(LocalLock lock) {
-        if (!lock.isUsedAgainst(mode(lock))) {
+        if (!lock.hasConflictingUser(mode(lock))) {
             return;
         }
         Grant held = lock.heldGrant();
@@ -159,7 +159,9 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
 
     /** A job waits for any local user other than a run. */
     private boolean hasUserThatFailsTry(LocalLock lock) {
-        return lock.isUsedAgainst(mode(lock)) && !lock.isHeldTentatively() && (looks == null || lock.isHeldByRun());
+        return lock.hasConflictingUser(mode(lock))
+                && !lock.isHeldTentatively()
+                && (looks == null || lock.isHeldByRun());
     }
 
     /** Whether this is a manual acquire, or a critical section that counts as nested in a stale one. */
@@ -183,7 +185,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         }
     }
 
-    boolean meetsStaleSection() {
+    boolean isBlockedByStaleSection() {
         for (LocalLock lock : locks) {
             for (HoldState section : lock.staleSections) {
                 if (mode(lock) == Mode.EXCLUSIVE || section.mode(lock) == Mode.EXCLUSIVE) {
@@ -255,7 +257,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
     }
 
     /** Whether the request for the set can be sent. */
-    boolean isGathered() {
+    boolean isSetReadyToSend() {
         return locks.stream().allMatch(lock -> this == lock.front() && lock.isBlank());
     }
 
@@ -265,7 +267,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
                 .toList();
     }
 
-    Outbox.Entry askForSet(Outbox outbox) {
+    Outbox.Entry requestSet(Outbox outbox) {
         locks.forEach(lock -> lock.isPending = true);
         Outbox.Entry entry = outbox.number(Command.acquireAll(wanted()), (asked, outcome) -> {
             for (LocalLock lock : locks) {
@@ -289,7 +291,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
     /**
      * Called when one lock has lost its place or grant. The other locks give up theirs, and the set is requested again.
      */
-    void dissolve() {
+    void abandonSetRequest() {
         number = 0;
         locks.forEach(clerk::touch);
     }

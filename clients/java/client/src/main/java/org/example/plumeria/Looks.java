@@ -54,7 +54,7 @@ final class Looks {
     /** Call it in the step in which the waiter arrives, so that the first look shares a commit with its acquire. */
     void begin(LockWaiter waiter) {
         this.waiter = waiter;
-        look();
+        poll();
     }
 
     /**
@@ -75,7 +75,7 @@ final class Looks {
     }
 
     /** Call it outside a step, once the caller holds the lock. Returns {@link #done}. */
-    Answers.@Nullable Mark awaitFirst() throws InterruptedException {
+    Answers.@Nullable Mark awaitFirstPoll() throws InterruptedException {
         try {
             if (!hasLooked.isDone()) {
                 hasLooked.await(clerk.get(clerk::answerTimeout));
@@ -94,15 +94,15 @@ final class Looks {
         }
     }
 
-    private void look() {
+    private void poll() {
         Promise<Optional<Answers.Job>> answer =
                 clerk.queries.start(name, () -> Call.latestRun(clerk.openSession().id, name), false);
         cancel = answer::cancel;
         // Errors are left for the acquire to report.
-        answer.onDone(() -> onLook(answer.failure() == null ? answer.get().orElse(null) : null));
+        answer.onDone(() -> onPoll(answer.failure() == null ? answer.get().orElse(null) : null));
     }
 
-    private void onLook(Answers.@Nullable Job latest) {
+    private void onPoll(Answers.@Nullable Job latest) {
         isRunning = latest != null && latest.isRunning();
         // Only the cluster can interpret a mark for a different period, because the job's schedule may have changed.
         if (latest != null && latest.isMarked() && !isRunning && latest.run().isFor(start, end)) {
@@ -163,10 +163,10 @@ final class Looks {
         if (isOver) {
             return;
         }
-        Timer timer = clerk.after(Pace.doubled(PAUSE_MIN, pauses++, PAUSE_MAX), () -> {
+        Timer timer = clerk.after(Pace.exponentialBackoff(PAUSE_MIN, pauses++, PAUSE_MAX), () -> {
             // A timer that is already due can still fire after being cancelled.
             if (!isOver) {
-                look();
+                poll();
             }
         });
         cancel = timer::cancel;

@@ -72,8 +72,8 @@ final class Mistakes {
     }
 
     /** Returns the activity count expected after an empty fenced transaction, or -1 if this one is not examined. */
-    long beforeBlock(FenceConnection db, HoldState hold) throws SQLException {
-        if (hold.allows(Warning.NO_TABLE) || hold.isOfHook()) {
+    long beforeFencedWork(FenceConnection db, HoldState hold) throws SQLException {
+        if (hold.allows(Warning.NO_TABLE) || hold.belongsToHook()) {
             return -1;
         }
         long number = blocks.incrementAndGet();
@@ -87,12 +87,12 @@ final class Mistakes {
         return db.dialect == Dialect.MYSQL ? db.mysqlActivity() + 2 : 0;
     }
 
-    /** Takes the result of {@link #beforeBlock}, and returns whether the tagged transaction is still open. */
-    boolean afterBlock(FenceConnection db, String name, String tag, long idle) throws SQLException {
+    /** Takes the result of {@link #beforeFencedWork}, and returns whether the tagged transaction is still open. */
+    boolean afterFencedWork(FenceConnection db, String name, String tag, long idle) throws SQLException {
         if (idle < 0) {
             return db.hasTag(tag);
         }
-        OptionalLong activity = db.examine(tag);
+        OptionalLong activity = db.activityIfOpen(tag);
         if (activity.isPresent() && activity.getAsLong() == idle) {
             reportUnusedTransaction(name);
         }

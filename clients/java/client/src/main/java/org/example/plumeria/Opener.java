@@ -68,7 +68,7 @@ final class Opener {
                     + Durations.readable(Duration.ofMillis(opened.leaseMs())) + " instead of "
                     + Durations.readable(settings.lease()) + "; please report this bug");
         }
-        refuseSmallerTokens(connection, opened.session());
+        rejectTokenRegression(connection, opened.session());
         return new Session(opened.session(), sent.opening.nonce, connection.cluster(), sent.opening.lease);
     }
 
@@ -120,7 +120,7 @@ final class Opener {
     }
 
     /** Session ids and tokens come from one counter, so a new session shows whether the cluster has lost data (C4). */
-    private void refuseSmallerTokens(Connection connection, long session) throws IOException {
+    private void rejectTokenRegression(Connection connection, long session) throws IOException {
         if (session > seen) {
             return;
         }

@@ -104,14 +104,14 @@ final class Pace {
     }
 
     void onAnswered(long took) {
-        usualAnswer = averaged(usualAnswer, took);
+        usualAnswer = movingAverage(usualAnswer, took);
     }
 
     void onStatus(long took) {
-        usualStatus = averaged(usualStatus, took);
+        usualStatus = movingAverage(usualStatus, took);
     }
 
-    private static long averaged(long usual, long took) {
+    private static long movingAverage(long usual, long took) {
         return (usual * (AVERAGED_ANSWERS - 1) + Math.min(took, USUAL_ANSWER_MAX)) / AVERAGED_ANSWERS;
     }
 
@@ -126,7 +126,7 @@ final class Pace {
     /** The pause after this many rejections or rounds. A session must find the primary before its lease expires. */
     long retryPause(int count, double lot, boolean hasSession) {
         long limit = hasSession ? Math.min(lease / 10, Clerk.SECOND) : Clerk.SECOND;
-        return jitter(doubled(RETRY_PAUSE_MIN, count - 1, limit), lot);
+        return jitter(exponentialBackoff(RETRY_PAUSE_MIN, count - 1, limit), lot);
     }
 
     /**
@@ -160,7 +160,7 @@ final class Pace {
     long dialTimeout(int addresses, int silences) {
         int doublings = (silences + 1) % (addresses + 1) == 0 ? silences / addresses : 0;
         long first = Math.max(Math.min(lease / Math.max(5, addresses + 2), Clerk.SECOND), 2 * lastDial);
-        return doubled(first, doublings, Math.clamp(lease / 3, Clerk.SECOND, 8 * Clerk.SECOND)) + spread;
+        return exponentialBackoff(first, doublings, Math.clamp(lease / 3, Clerk.SECOND, 8 * Clerk.SECOND)) + spread;
     }
 
     void onDialled(long took) {
@@ -194,14 +194,14 @@ final class Pace {
     }
 
     /** How old a link must be before the client opens its spare connections. A short job will have finished by then. */
-    long firstUpkeep(boolean isReconnect, double lot) {
+    long firstUpkeepAge(boolean isReconnect, double lot) {
         long least = isReconnect ? UPKEEP_AFTER_RECONNECT : Math.min(lease / 5, FIRST_UPKEEP_MAX);
         return least + (long) (lot * SPARE_DELAY_FACTOR * (double) announced);
     }
 
     /** The pause after this many attempts in one view have left a member without a spare connection. */
-    static long fillPause(int failures) {
-        return doubled(UPKEEP_INTERVAL, 2 * (failures - 1), FILL_PAUSE_MAX);
+    static long refillDelay(int failures) {
+        return exponentialBackoff(UPKEEP_INTERVAL, 2 * (failures - 1), FILL_PAUSE_MAX);
     }
 
     /** Number of dials for each missing member after this many such attempts. */
@@ -221,7 +221,7 @@ final class Pace {
         usualStatus = 0;
     }
 
-    static long doubled(long first, int times, long limit) {
+    static long exponentialBackoff(long first, int times, long limit) {
         for (; times > 0 && first < limit; times--) {
             first *= 2;
         }

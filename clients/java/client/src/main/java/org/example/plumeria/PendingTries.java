@@ -56,25 +56,25 @@ final class PendingTries {
     }
 
     /** Call it when the application is certain to get the hold. */
-    void onGivenOut(HoldState hold) {
+    void onHandedOut(HoldState hold) {
         hold.isRun = hold.isTentative;
         hold.isTentative = false;
         if (tries.isEmpty()) {
             return;
         }
         if (hold.permit != null) {
-            failTriesOfSemaphore(hold.name);
+            failSemaphoreTries(hold.name);
         }
         for (LocalLock lock : hold.locks) {
-            failTriesOfLock(lock.name, Mode.EXCLUSIVE, hold.isRun);
+            failLockTries(lock.name, Mode.EXCLUSIVE, hold.isRun);
             if (hold.mode(lock) == Mode.EXCLUSIVE) {
-                failTriesOfLock(lock.name, Mode.SHARED, hold.isRun);
+                failLockTries(lock.name, Mode.SHARED, hold.isRun);
             }
         }
     }
 
     /** Leaves a pending job alone unless the winner is a run, because its period might otherwise go without a run. */
-    private void failTriesOfLock(String name, Mode mode, boolean isWinnerARun) {
+    private void failLockTries(String name, Mode mode, boolean isWinnerARun) {
         for (Waiter<?> waiter : of(name, new OfLock(mode))) {
             if (isWinnerARun || !waiter.isForRun) {
                 waiter.fail(waiter.inUse());
@@ -83,7 +83,7 @@ final class PendingTries {
     }
 
     /** Fails the try-acquires that do not fit alongside the client's valid permits. */
-    private void failTriesOfSemaphore(String name) {
+    private void failSemaphoreTries(String name) {
         long weight = taken.getOrDefault(name, 0L);
         for (Demand demand : List.copyOf(tries.getOrDefault(name, Map.of()).keySet())) {
             if (demand instanceof OfPermit(long room) && weight > room) {

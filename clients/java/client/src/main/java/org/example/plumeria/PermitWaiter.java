@@ -41,7 +41,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
     @Override
     void join() {
         if (isTry && clerk.permitLines.containsKey(name)) {
-            enterLine();
+            enterQueue();
         }
         clerk.permits.add(this);
         settle();
@@ -51,17 +51,17 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
     @Override
     void leave() {
         mustRelease = true;
-        enterLine();
+        enterQueue();
         settle();
     }
 
-    private void enterLine() {
+    private void enterQueue() {
         isInLine = true;
         clerk.permitLines.computeIfAbsent(name, _ -> new LinkedHashSet<>()).add(this);
     }
 
     /** Also starts the try-acquires that no longer have a release ahead of them. */
-    private void leaveLine() {
+    private void leaveQueue() {
         if (!isInLine) {
             return;
         }
@@ -139,7 +139,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
         }
         if (result.isDone() && number == 0) {
             clerk.permits.remove(this);
-            leaveLine();
+            leaveQueue();
         }
         Due kind = number == 0 ? Due.ASKING : mustRelease ? Due.FREEING : Due.REPEATING;
         due = clerk.setDue(this, due, needsRequest() ? kind : Due.NONE);

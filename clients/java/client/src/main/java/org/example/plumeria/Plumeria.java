@@ -199,7 +199,7 @@ public final class Plumeria implements AutoCloseable {
      * @return a job that uses the current period for each run, so you can store it in a field
      */
     public Job recurringJob(String name, Duration period, Duration offset) {
-        return Job.regular(this, name, period, offset, Job.Periods.RECURRING);
+        return Job.forCurrentPeriod(this, name, period, offset, Job.Periods.RECURRING);
     }
 
     /**
@@ -212,7 +212,7 @@ public final class Plumeria implements AutoCloseable {
      * @return the job for the current period
      */
     public Job job(String name, Duration period, Duration offset) {
-        return Job.regular(this, name, period, offset, Job.Periods.REGULAR);
+        return Job.forCurrentPeriod(this, name, period, offset, Job.Periods.REGULAR);
     }
 
     /**

@@ -115,7 +115,7 @@ final class Pool {
         return spares.stream().filter(spare -> spare.member() == member).findAny();
     }
 
-    List<Dial> dialsOf(Endpoint endpoint) {
+    List<Dial> dialsTo(Endpoint endpoint) {
         return dials.stream().filter(dial -> dial.endpoint.equals(endpoint)).toList();
     }
 
@@ -131,7 +131,7 @@ final class Pool {
     }
 
     /** Closes as many of these connections as needed to bring the process within its descriptor budget. */
-    void offerDescriptors(Predicate<Spare> isOffered) {
+    void closeIfShortOfDescriptors(Predicate<Spare> isOffered) {
         for (Spare spare : List.copyOf(spares)) {
             if (isOffered.test(spare) && descriptors.giveBack()) {
                 closeMember(spare.member());

@@ -115,7 +115,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      * @throws InterruptedException if the thread is interrupted; the request then leaves the queue
      */
     public T acquire(Duration timeout) throws InterruptedException {
-        return awaitNamingHolder(Builder.bounded("the timeout", timeout), Purpose.MANUAL);
+        return awaitNamingHolder(Builder.boundedDuration("the timeout", timeout), Purpose.MANUAL);
     }
 
     /**
@@ -175,7 +175,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      * @throws InterruptedException if the thread is interrupted while waiting
      */
     public <E extends Exception> void use(Duration timeout, Work<? super T, E> work) throws E, InterruptedException {
-        run(Builder.bounded("the timeout", timeout), withoutResult(work));
+        run(Builder.boundedDuration("the timeout", timeout), withoutResult(work));
     }
 
     /**
@@ -209,7 +209,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      */
     public <R extends @Nullable Object, E extends Exception> R call(Duration timeout, Computation<? super T, R, E> work)
             throws E, InterruptedException {
-        return run(Builder.bounded("the timeout", timeout), work);
+        return run(Builder.boundedDuration("the timeout", timeout), work);
     }
 
     private <E extends Exception> Computation<T, Boolean, E> withoutResult(Work<? super T, E> work) {
@@ -256,7 +256,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
      *     out, its action never runs and cannot close the hold, so prefer {@link #useAsync(Duration, Function)}.
      */
     public CompletableFuture<T> acquireAsync(Duration timeout) {
-        return start(Builder.bounded("the timeout", timeout), Purpose.MANUAL, new CompletableFuture<>());
+        return start(Builder.boundedDuration("the timeout", timeout), Purpose.MANUAL, new CompletableFuture<>());
     }
 
     /**
@@ -288,7 +288,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     public <R extends @Nullable Object> CompletableFuture<R> useAsync(
             Duration timeout, Function<? super T, ? extends CompletionStage<R>> work) {
         Objects.requireNonNull(work, "work");
-        return runAsync(Builder.bounded("the timeout", timeout), work);
+        return runAsync(Builder.boundedDuration("the timeout", timeout), work);
     }
 
     /** The application never sees the stages that release the hold, so it cannot cancel them. */

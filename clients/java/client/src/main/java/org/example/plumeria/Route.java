@@ -39,7 +39,7 @@ final class Route {
         this.configured = configured;
     }
 
-    static IOException silence() {
+    static IOException silenceError() {
         return new SocketTimeoutException("the server did not respond");
     }
 
@@ -143,7 +143,7 @@ final class Route {
     /** Records an attempt that is still pending, unless the member has already answered an earlier one. */
     void onUnfinished(Endpoint endpoint) {
         if (!failures.containsKey(endpoint)) {
-            onFailure(endpoint, silence());
+            onFailure(endpoint, silenceError());
         }
     }
 
@@ -166,18 +166,18 @@ final class Route {
     /**
      * Advice to append to the failures if the client has never reached its cluster and they point to no other cause.
      */
-    String remedy() {
-        return !cluster.equals(Connection.NO_CLUSTER) || hasMetLimit() || hasFailedInTls() || allHaveRemedies()
+    String connectHint() {
+        return !cluster.equals(Connection.NO_CLUSTER) || hasMetLimit() || hasFailedInTls() || allHaveHints()
                 ? ""
                 : "; check that the cluster is running, and that the endpoints (LOCK_ENDPOINTS) are correct";
     }
 
     /** A failure that has its own remedy states it after a semicolon. */
-    private boolean allHaveRemedies() {
-        return !failures.isEmpty() && failures.values().stream().allMatch(Route::hasRemedy);
+    private boolean allHaveHints() {
+        return !failures.isEmpty() && failures.values().stream().allMatch(Route::hasHint);
     }
 
-    private static boolean hasRemedy(IOException failure) {
+    private static boolean hasHint(IOException failure) {
         return String.valueOf(failure.getMessage()).contains("; ");
     }
 
@@ -187,11 +187,11 @@ final class Route {
 
     /** Whether the handshake with every configured member failed because of TLS itself, rather than the network. */
     boolean allFailedInTls() {
-        return configured.stream().map(failures::get).allMatch(Route::isOfTls);
+        return configured.stream().map(failures::get).allMatch(Route::isTlsFailure);
     }
 
     boolean hasFailedInTls() {
-        return failures.values().stream().anyMatch(Route::isOfTls);
+        return failures.values().stream().anyMatch(Route::isTlsFailure);
     }
 
     /**
@@ -200,14 +200,14 @@ final class Route {
      */
     Optional<String> lastRefusal() {
         return failures.entrySet().stream()
-                .filter(last -> isOfTls(last.getValue()))
+                .filter(last -> isTlsFailure(last.getValue()))
                 .map(last -> last.getKey() + ": " + last.getValue().getMessage())
                 .map(refusal ->
                         "; a grace period will not help if all members reject this client; last rejection: " + refusal)
                 .findFirst();
     }
 
-    static boolean isOfTls(@Nullable IOException failure) {
+    static boolean isTlsFailure(@Nullable IOException failure) {
         return failure instanceof SSLException && !(failure.getCause() instanceof IOException);
     }
 }

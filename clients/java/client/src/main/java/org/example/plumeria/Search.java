@@ -91,7 +91,7 @@ final class Search {
         }
         readLeaseEnd();
         greetSpares();
-        if (step != null && clerk.now >= endOf(step)) {
+        if (step != null && clerk.now >= stepDeadline(step)) {
             step = null;
         }
         if (step == null) {
@@ -111,7 +111,7 @@ final class Search {
     private long nextDue() {
         List<Long> times = new ArrayList<>(List.of(pauseEnd, choice.backstop));
         if (step != null) {
-            times.add(endOf(step));
+            times.add(stepDeadline(step));
         }
         for (Spare spare : pool.spares) {
             times.add(spare.nextGreeting);
@@ -139,27 +139,29 @@ final class Search {
      * The backstop ends a step, because old spare connections may have made the search skip a better address for that
      * step.
      */
-    private long endOf(DialStep current) {
+    private long stepDeadline(DialStep current) {
         boolean hasOldSpares = pool.spares.stream().anyMatch(spare -> spare.opened.isEmpty());
         if (hasOldSpares && current.began < choice.backstop) {
-            return Math.min(fullEndOf(current), choice.backstop);
+            return Math.min(fullStepDeadline(current), choice.backstop);
         }
-        return fullEndOf(current);
+        return fullStepDeadline(current);
     }
 
     /** A step is over once its dial has finished, or none of the connections it was waiting for is left. */
-    private long fullEndOf(DialStep current) {
+    private long fullStepDeadline(DialStep current) {
         long began = current.began;
         if (current.dial != null) {
-            return pool.dials.contains(current.dial) ? endOfStepAt(current.dial.endpoint, began) : began;
+            return pool.dials.contains(current.dial) ? stepDeadlineFor(current.dial.endpoint, began) : began;
         }
         if (current.spare != null) {
-            return pool.spares.contains(current.spare) ? endOfStepAt(current.spare.connection.endpoint, began) : began;
+            return pool.spares.contains(current.spare)
+                    ? stepDeadlineFor(current.spare.connection.endpoint, began)
+                    : began;
         }
         return pool.spares.isEmpty() ? began : began + dialTimeout();
     }
 
-    private long endOfStepAt(Endpoint endpoint, long began) {
+    private long stepDeadlineFor(Endpoint endpoint, long began) {
         if (!choice.mayBeBalancer(endpoint) || began >= choice.leaseEnd) {
             return began + dialTimeout();
         }
@@ -171,7 +173,7 @@ final class Search {
     private void dialNext() {
         noteUnfinished();
         choice.forgetLeadOfClosedSource();
-        if (choice.hasWayToLead()) {
+        if (choice.hasRouteToLead()) {
             return;
         }
         if (!choice.tried.isEmpty() && choice.next().isEmpty()) {
@@ -194,19 +196,19 @@ final class Search {
         Dial dial = new Dial(endpoint, MemberSet.ANY);
         dial.early = greeting.opener::earlyFrames;
         step = new DialStep(clerk.now, pool.start(dial, dialTimeout()), null);
-        nextRound = Math.min(clerk.now + pause(rounds + 1), endOf(step));
+        nextRound = Math.min(clerk.now + pause(rounds + 1), stepDeadline(step));
     }
 
     /** Frees up the load balancer slots, ports and file descriptors that a dial to this address may need. */
     private void makeRoom(Endpoint endpoint) {
         // The oldest dial keeps its place in the queue of a member that is merely slow.
-        List<Dial> running = pool.dialsOf(endpoint);
+        List<Dial> running = pool.dialsTo(endpoint);
         pool.cancelDials(dial -> running.indexOf(dial) > 0);
 
         // After a rejection, a new connection is as good as the old one, so only keep both if there is room.
         pool.close(spare ->
                 spare.connection.endpoint.equals(endpoint) && spare.hasRejected() && !spare.connection.allowsSpares());
-        pool.offerDescriptors(spare -> spare.hasRejected() || !choice.isTrusted(spare));
+        pool.closeIfShortOfDescriptors(spare -> spare.hasRejected() || !choice.isTrusted(spare));
     }
 
     /** Records every welcome, even one from another cluster. */
@@ -227,7 +229,7 @@ final class Search {
         } else {
             greeted = pool.add(connection);
             greeted.opened = OptionalLong.of(clerk.now);
-            if (choice.isNamed(connection.member()) && choice.mayBeBalancer(connection.endpoint)) {
+            if (choice.isReportedPrimary(connection.member()) && choice.mayBeBalancer(connection.endpoint)) {
                 verify(greeted);
             }
         }

@@ -35,7 +35,7 @@ final class Sections {
     }
 
     void excludeIfNeeded(LockWaiter waiter) {
-        if (!waiter.meetsStaleSection()) {
+        if (!waiter.isBlockedByStaleSection()) {
             return;
         }
         waiter.leave();
@@ -71,7 +71,7 @@ final class Sections {
     }
 
     private void admitIfAllowed(LockWaiter waiter) {
-        if (!waiter.meetsStaleSection() && excluded.remove(waiter)) {
+        if (!waiter.isBlockedByStaleSection() && excluded.remove(waiter)) {
             waiter.enqueue();
         }
     }

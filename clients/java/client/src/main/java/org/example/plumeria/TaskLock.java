@@ -79,10 +79,10 @@ public final class TaskLock implements AutoCloseable {
                     guard.state.onRunConfirmed();
                     taken = Optional.of(lock);
                 } else {
-                    guard.state.reportNoRun(null);
+                    guard.state.reportUnstartedRun(null);
                 }
             } catch (InterruptedException | RuntimeException e) {
-                guard.state.reportNoRun(e);
+                guard.state.reportUnstartedRun(e);
                 throw e;
             } finally {
                 if (taken.isEmpty()) {
@@ -123,7 +123,7 @@ public final class TaskLock implements AutoCloseable {
             return atLeast.toMillis() == 0 || until.isBefore(markedUntil.plus(JITTER)) || mark(from, until);
         } catch (LockLostException e) {
             // The caller is told that the lock has expired, so other nodes must find it free.
-            if (e.loss() == Loss.MAX_HOLD && guard.state.clerk.get(guard.state::isPastTimeToStop)) {
+            if (e.loss() == Loss.MAX_HOLD && guard.state.clerk.get(guard.state::isPastStopDeadline)) {
                 release(guard);
             }
             return false;

@@ -179,7 +179,7 @@ public final class ThreadLock implements Lock {
 
     @Override
     public boolean tryLock(long time, TimeUnit unit) throws InterruptedException {
-        Duration timeout = Builder.bounded("the timeout", Duration.ofNanos(Math.max(unit.toNanos(time), 0)));
+        Duration timeout = Builder.boundedDuration("the timeout", Duration.ofNanos(Math.max(unit.toNanos(time), 0)));
         checkInterrupt();
         try {
             return reenters(true) || keep(request.await(timeout, Purpose.SECTION), true);
@@ -251,7 +251,7 @@ public final class ThreadLock implements Lock {
             return false;
         }
         HoldState state = owned.guard.state;
-        if (isTry && !state.isValidForProgram()) {
+        if (isTry && !state.isValidForApplication()) {
             onFailedTry(owned);
             throw LockLostException.suspended(name); // The try only reports false.
         } else if (!isTry && !state.isValid()) {

@@ -14,7 +14,7 @@ final class Threads {
     /**
      * Completes the application's futures. An action can wait for another future, so a fixed-size pool could deadlock.
      */
-    static final Executor CALLBACKS = growing(named("callback"));
+    static final Executor CALLBACKS = growingPool(named("callback"));
     /** A logger can block, so it has a thread of its own. */
     static final Executor LOGS = pool(1, named("log"));
     /** Opens connections, reads links, and makes the calls on spare connections. */
@@ -103,7 +103,7 @@ final class Threads {
      * Like {@link #pool}, but grows while all its threads are busy. A dispatcher thread starts the others, so a caller
      * starts at most that one thread, and a burst of short tasks needs only a few.
      */
-    private static Executor growing(ThreadFactory factory) {
+    private static Executor growingPool(ThreadFactory factory) {
         Executor dispatcher = pool(1, work -> new Vital("dispatcher", work));
         Executor workers =
                 new ThreadPoolExecutor(0, Integer.MAX_VALUE, 1, TimeUnit.SECONDS, new Handover(), daemons(factory));

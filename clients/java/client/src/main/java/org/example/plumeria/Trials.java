@@ -21,7 +21,7 @@ final class Trials {
     }
 
     /** Whether this grant gets a trial. */
-    boolean favours(String name, long token) {
+    boolean getsTrial(String name, long token) {
         // The token provides a random number from 0 to 1. It is hashed because tokens may be evenly spaced.
         double random = ((token * 0x9E3779B97F4A7C15L) >>> 32) / 0x1p32;
         return winners.contains(name) || score > 0.5 || random < Math.max(score * score, SHARE_MIN);

@@ -79,7 +79,7 @@ final class Upkeep {
     /** Does whatever is due, and returns when to call it again if nothing else happens. */
     long advance(Link link) {
         if (mayKeepSpares(link.connection)) {
-            offerDescriptorsIfDue();
+            checkDescriptorsIfDue();
         } else {
             pool.clear();
         }
@@ -103,16 +103,16 @@ final class Upkeep {
     }
 
     /** Call it on every tick. It never schedules a tick of its own, so that an idle client stays asleep. */
-    void offerDescriptorsIfDue() {
+    void checkDescriptorsIfDue() {
         if (clerk.now >= nextOffer) {
             nextOffer = clerk.now + OFFER_INTERVAL;
-            pool.offerDescriptors(spare -> true);
+            pool.closeIfShortOfDescriptors(spare -> true);
         }
     }
 
     private long nextDue(Link link) {
         return last == Long.MAX_VALUE
-                ? linked + clerk.pace.firstUpkeep(isReconnect, link.lateness.lot)
+                ? linked + clerk.pace.firstUpkeepAge(isReconnect, link.lateness.lot)
                 : last + Pace.UPKEEP_INTERVAL;
     }
 
@@ -154,7 +154,7 @@ final class Upkeep {
         }
         // The plan counts as failed until no member is missing. The pause ends in time for the next upkeep.
         failures++;
-        nextPlan = last + Pace.fillPause(failures);
+        nextPlan = last + Pace.refillDelay(failures);
     }
 
     /** Follows the plan, one dial at a time. */
@@ -192,7 +192,7 @@ final class Upkeep {
 
     void onDialFailed(Endpoint endpoint, IOException failure) {
         // Otherwise, no call would reveal this problem until it matters.
-        if (Route.isOfTls(failure) && !hasWarned) {
+        if (Route.isTlsFailure(failure) && !hasWarned) {
             hasWarned = true;
             String text = "TLS failed on the connection to another member, so a failover would fail too; "
                     + "check the certificates of this client and of " + endpoint;

@@ -202,7 +202,7 @@ abstract class Waiter<T extends Hold> {
         if (isForRun) {
             hold.state.isTentative = true;
         } else {
-            clerk.tries.onGivenOut(hold.state);
+            clerk.tries.onHandedOut(hold.state);
         }
     }
 

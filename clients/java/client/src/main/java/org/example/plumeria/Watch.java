@@ -175,7 +175,8 @@ public final class Watch implements AutoCloseable {
      * @throws InterruptedException if the thread is interrupted; the watch stays usable
      */
     public Optional<Event> poll(Duration timeout) throws InterruptedException {
-        long deadline = Clerk.mono() + Builder.bounded("the timeout", timeout).toNanos();
+        long deadline =
+                Clerk.mono() + Builder.boundedDuration("the timeout", timeout).toNanos();
         while (true) {
             Event event = step(deadline - Clerk.mono());
             if (event != null || (Clerk.mono() >= deadline && changes.isEmpty())) {
@@ -246,7 +247,7 @@ public final class Watch implements AutoCloseable {
         }
         // A deposed primary can still answer for the first page's watch, but lacks its successor's changes.
         if (position == null || ofPage == null || ofPage.watch() != position.watch()) {
-            readAgain();
+            rereadState();
             return null;
         }
         page.rows().stream()
@@ -267,7 +268,7 @@ public final class Watch implements AutoCloseable {
     private @Nullable Event onChanges(Changes next) {
         position = next.position();
         if (position == null) {
-            readAgain(); // L26
+            rereadState(); // L26
             return null;
         }
         for (Change change : next.changes()) {
@@ -299,7 +300,7 @@ public final class Watch implements AutoCloseable {
         return event(Kind.STATE);
     }
 
-    private void readAgain() {
+    private void rereadState() {
         reading.clear();
         pageOps.clear();
         phase = Phase.READING;

@@ -49,7 +49,7 @@ class ClusterTest {
     }
 
     @Test
-    void locksWaitersAndWatchesOutlastAKilledAndAHangingPrimary(Plumeria holder, Plumeria client) throws Exception {
+    void locksWaitersAndWatchesSurviveAKilledAndAHungPrimary(Plumeria holder, Plumeria client) throws Exception {
         Guard held = holder.acquire("a");
         CompletableFuture<Guard> waiter = client.request("a").acquireAsync();
         waitUntil(() -> holder.inspect("a").waiters().size() == 1);
@@ -152,7 +152,7 @@ class ClusterTest {
     }
 
     @Test
-    void theFilesOfTheServerWorkForTlsAndWrongOnesAreNamed(@TempDir Path dir) throws Exception {
+    void theServersTlsFilesWorkAndWrongOnesAreReported(@TempDir Path dir) throws Exception {
         Path tls = dir.resolve("tls");
         Path foreign = dir.resolve("foreign");
         for (Path directory : List.of(tls, foreign)) {
@@ -199,7 +199,7 @@ class ClusterTest {
     }
 
     @Test
-    void aLockThatIsLostAfterAChangeOfTheCaNamesTheRefusal(@TempDir Path dir) throws Exception {
+    void aLockLostAfterACaChangeReportsTheRejection(@TempDir Path dir) throws Exception {
         Path tls = dir.resolve("tls");
         Path foreign = dir.resolve("foreign");
         for (Path directory : List.of(tls, foreign)) {
@@ -297,7 +297,7 @@ class ClusterTest {
     }
 
     @Test
-    void aQuotaIsNamedAtOnceAndARemovedRuleEndsItsWaits(@TempDir Path dir) throws Exception {
+    void aQuotaIsReportedImmediatelyAndRemovingARuleFailsItsWaits(@TempDir Path dir) throws Exception {
         Path tls = dir.resolve("tls");
         run(Checkout.LOCK_SERVER, "certs", tls.toString(), "--member=1", "--client=me");
         String rule = """

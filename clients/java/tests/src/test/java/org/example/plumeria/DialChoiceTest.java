@@ -21,7 +21,7 @@ class DialChoiceTest {
     private static final long NOW = 60 * Clerk.SECOND;
 
     @Test
-    void theSearchDialsTheAddressesOfTheSharedCases() throws Exception {
+    void theSearchDialsAddressesAsInTheSharedCases() throws Exception {
         String[] cases = Files.readString(Path.of("../../../spec/search.txt")).split("\ncase ", -1);
         assertTrue(cases.length > 1);
         for (int i = 1; i < cases.length; i++) {
@@ -85,7 +85,7 @@ class DialChoiceTest {
     private static String round(DialChoice choice) {
         List<String> words = new ArrayList<>(List.of("dials"));
         choice.tried.clear();
-        while (!choice.hasWayToLead() && choice.next().isPresent()) {
+        while (!choice.hasRouteToLead() && choice.next().isPresent()) {
             Endpoint next = choice.next().orElseThrow();
             choice.tried.add(next);
             words.add(next.host());

@@ -98,7 +98,7 @@ class ErrorsTest {
     }
 
     @Test
-    void aFullStackInACheckLeavesTheGuardTruthful(Plumeria client, Plumeria other) throws Exception {
+    void aStackOverflowDuringACheckLeavesTheGuardAccurate(Plumeria client, Plumeria other) throws Exception {
         Guard guard = client.acquire("deep");
         for (int round = 0; round < 3; round++) {
             overflow(guard::check);
@@ -113,7 +113,7 @@ class ErrorsTest {
     }
 
     @Test
-    void seededErrorsOfTheProgramLeaveNoLock(Plumeria other) throws Exception {
+    void seededApplicationErrorsLeaveNoLockHeld(Plumeria other) throws Exception {
         try (Plumeria client = connect(Duration.ofHours(1));
                 Guard busy = other.acquire("busy");
                 Guard kept = client.acquire("kept")) {

@@ -75,7 +75,7 @@ class FakesTest {
 
     @ParameterizedTest
     @MethodSource("databases")
-    void aDeclaredTransactionRunsFencedBlocksInSavepoints(String url, Plumeria strict) throws Exception {
+    void aDeclaredTransactionRunsFencedSectionsInSavepoints(String url, Plumeria strict) throws Exception {
         var source = new DriverManagerDataSource(url);
         var jdbc = new JdbcTemplate(source);
         var manager = new JdbcTransactionManager(source);

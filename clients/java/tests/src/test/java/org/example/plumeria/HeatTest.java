@@ -10,7 +10,7 @@ import org.junit.jupiter.api.Test;
 
 class HeatTest {
     @Test
-    void theClientFollowsTheTracesOfHotLocks() throws Exception {
+    void hotLockDetectionMatchesTheSharedTraces() throws Exception {
         String[] traces =
                 Files.readString(Path.of("../../../spec/hot-locks.txt")).split("\ntrace ", -1);
         assertTrue(traces.length > 1);

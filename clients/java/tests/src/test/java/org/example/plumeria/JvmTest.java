@@ -86,7 +86,7 @@ class JvmTest {
     }
 
     @Test
-    void aCacheOfAddressesThatCanOutlastTheLeaseIsReported() {
+    void aDnsCacheThatCanOutlastTheLeaseIsReported() {
         assertTrue(warning("locks.invalid:1", 15).orElseThrow().contains("networkaddress.cache.ttl"));
         assertEquals(Optional.empty(), warning("locks.invalid:1", 90));
         assertEquals(Optional.empty(), warning("127.0.0.1:1,[::1]:1,localhost:1,unix:a", 15));

@@ -59,7 +59,7 @@ class LateStatementsTest {
 
     @ParameterizedTest
     @MethodSource("databases")
-    void noStatementCommitsAfterTheBlockOrItsTransaction(String url) throws Exception {
+    void noStatementCommitsAfterTheSectionOrItsTransactionEnds(String url) throws Exception {
         Guard guard = FakeGuards.guard("late/block");
         try (Connection db = openWithZero(url)) {
             PreparedStatement kept = Fence.call(db, guard, tx -> {
@@ -118,7 +118,7 @@ class LateStatementsTest {
 
     @ParameterizedTest
     @MethodSource("databases")
-    void aUseCanAllowABlockWithoutATable(String url, Plumeria strict) throws Exception {
+    void anAcquisitionCanAllowASectionThatAccessesNoTable(String url, Plumeria strict) throws Exception {
         try (Connection db = openWithZero(url)) {
             List<Fence.Action<SQLException>> blocks =
                     new ArrayList<>(List.of(tx -> tx.createStatement().executeBatch()));

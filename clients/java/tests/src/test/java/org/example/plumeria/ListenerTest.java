@@ -68,7 +68,7 @@ class ListenerTest {
         return lines.stream().filter(line -> line.contains(text)).toList();
     }
 
-    private void assertUses(String... expected) {
+    private void assertAcquisitions(String... expected) {
         assertEquals(
                 List.of(expected),
                 uses.stream()
@@ -77,7 +77,7 @@ class ListenerTest {
     }
 
     @Test
-    void eachUseHasOneEventWithItsOutcome() throws Exception {
+    void eachAcquisitionHasOneEventWithItsOutcome() throws Exception {
         Plumeria client = recorded.connect();
         try (client) {
             try (Guard set = client.request("a").and("b", Mode.SHARED).acquire()) {
@@ -97,7 +97,7 @@ class ListenerTest {
             assertThrows(LockLostException.class, lost::close);
             lost.close();
         }
-        assertUses(
+        assertAcquisitions(
                 "LOCK a TIMEOUT",
                 "LOCK a CANCELLED",
                 "LOCK a RELEASED",
@@ -122,7 +122,7 @@ class ListenerTest {
             Thread.currentThread().interrupt();
             assertThrows(InterruptedException.class, client.lock("v")::lockInterruptibly);
         }
-        assertUses("LOCK a CANCELLED", "LOCK v CANCELLED");
+        assertAcquisitions("LOCK a CANCELLED", "LOCK v CANCELLED");
     }
 
     @Test
@@ -132,17 +132,17 @@ class ListenerTest {
             job.runOnce(guard -> job.begin().close());
             job.runOnce(guard -> {});
         }
-        assertUses("RUN j SKIPPED", "RUN j RELEASED", "RUN j SKIPPED");
+        assertAcquisitions("RUN j SKIPPED", "RUN j RELEASED", "RUN j SKIPPED");
         assertEquals(Duration.ZERO, uses.get(2).held());
     }
 
     @Test
-    void aCachedUseHasAnEventButNoSpan() throws Exception {
+    void aCachedAcquisitionHasAnEventButNoSpan() throws Exception {
         try (Plumeria client = recorded.cache(true).connect()) {
             client.acquire("cached").close();
             client.acquire("cached").close();
         }
-        assertUses("LOCK cached RELEASED", "LOCK cached RELEASED");
+        assertAcquisitions("LOCK cached RELEASED", "LOCK cached RELEASED");
         assertEquals(List.of("cached"), spans);
     }
 
@@ -160,7 +160,7 @@ class ListenerTest {
             waitUntil(() -> changes.contains(Listener.Change.RESUMED));
             client.loseLocks();
         }
-        assertUses("LOCK o UNAVAILABLE");
+        assertAcquisitions("LOCK o UNAVAILABLE");
         assertEquals(
                 "[CONNECTED, DISCONNECTED, SUSPENDED, CONNECTED, RESUMED, LOST]",
                 changes.subList(0, 6).toString());
@@ -168,7 +168,7 @@ class ListenerTest {
     }
 
     @Test
-    void aListenerThatFailsOrBlocksBreaksNoUse() throws Exception {
+    void aListenerThatFailsOrBlocksBreaksNoAcquisition() throws Exception {
         CompletableFuture<Boolean> end = new CompletableFuture<>();
         AtomicInteger calls = new AtomicInteger();
         Listener faulty = new Listener() {

@@ -56,20 +56,20 @@ class LocksTest {
     }
 
     @Test
-    void revokesStopTheCachingOfHotLocksButRestsDoNot(Plumeria client, Plumeria other) throws Exception {
+    void revokesStopTheCachingOfHotLocksButIdlePeriodsDoNot(Plumeria client, Plumeria other) throws Exception {
         Cache cache = client.clerk.cache;
         for (int number = 0; number < 30; number++) {
             useUntilCached(client, "rests/" + number);
         }
         waitUntil(() -> client.clerk.get(cache::isEmpty));
-        assertTrue(favoursAll(client));
+        assertTrue(allGetTrials(client));
 
         AtomicInteger number = new AtomicInteger();
         waitUntil(() -> {
             String name = "moves/" + number.incrementAndGet();
             useUntilCached(client, name);
             other.request(name).use(guard -> {});
-            return !favoursAll(client);
+            return !allGetTrials(client);
         });
     }
 
@@ -85,9 +85,9 @@ class LocksTest {
         }
     }
 
-    private static boolean favoursAll(Plumeria client) {
+    private static boolean allGetTrials(Plumeria client) {
         return client.clerk.get(
-                () -> LongStream.range(1, 100).allMatch(token -> client.clerk.cache.trials.favours("new", token)));
+                () -> LongStream.range(1, 100).allMatch(token -> client.clerk.cache.trials.getsTrial("new", token)));
     }
 
     private static int useAtRandom(Plumeria client, Random random, AtomicIntegerArray users) throws Exception {
@@ -152,7 +152,7 @@ class LocksTest {
     }
 
     @Test
-    void anActionOfAFutureMayBlockOnTheSameClient(Plumeria client) throws Exception {
+    void aFutureCallbackMayBlockOnTheSameClient(Plumeria client) throws Exception {
         CompletableFuture<Guard> inner = client.request("outer").acquireAsync().thenApply(outer -> {
             try (outer) {
                 return client.request("inner").acquireAsync().join();
@@ -220,7 +220,7 @@ class LocksTest {
     }
 
     @Test
-    void afterAStepOfTheClockAGuardIsInvalidButKeepsItsPromise(Plumeria other) throws Exception {
+    void afterAClockStepAGuardIsInvalidButKeepsItsGuarantee(Plumeria other) throws Exception {
         AtomicLong step = new AtomicLong();
         Builder builder = cluster.builder();
         builder.wallClockMs = () -> System.currentTimeMillis() + step.get();
@@ -284,7 +284,7 @@ class LocksTest {
     }
 
     @Test
-    void aViewIsReentrantAndReportsALossOnce(Plumeria client) throws Exception {
+    void aLockViewIsReentrantAndReportsALossOnce(Plumeria client) throws Exception {
         ReadWriteLock both = client.readWriteLock("view");
         Lock lock = client.lock("view");
         assertTrue(
@@ -312,7 +312,7 @@ class LocksTest {
     }
 
     @Test
-    void blockedActionsDelayNoNoticeOfALoss(Plumeria client) throws Exception {
+    void blockedCallbacksDoNotDelayALossNotification(Plumeria client) throws Exception {
         AtomicInteger blocked = new AtomicInteger();
         List<CompletableFuture<Loss>> actions = new ArrayList<>();
         Guard gate = client.acquire("gate");
@@ -343,7 +343,7 @@ class LocksTest {
     }
 
     @Test
-    void waitsThatWereGivenUpInAnOutageKeepNoMemory(Plumeria client) throws Exception {
+    void waitsAbandonedDuringAnOutageLeakNoMemory(Plumeria client) throws Exception {
         client.semaphore("outage", 1).acquire().close();
         waitUntil(() -> client.clerk.get(client.clerk.permits::isEmpty));
         cluster.stopMember(1);
@@ -369,7 +369,7 @@ class LocksTest {
     }
 
     @Test
-    void wrongArgumentsAreRefusedAndOddNamesWork(Plumeria client) throws Exception {
+    void invalidArgumentsAreRejectedAndUnusualNamesWork(Plumeria client) throws Exception {
         assertThrows(
                 IllegalArgumentException.class, () -> client.semaphore("a", 3).weight(4));
         for (String name : List.of("", "a\nb", "é".repeat(128), "\ud800")) {

@@ -15,7 +15,7 @@ import org.junit.jupiter.api.function.Executable;
 
 class MessagesTest {
     @Test
-    void durationsReadAsInTheSharedTable() throws Exception {
+    void durationsAreFormattedAsInTheSharedTable() throws Exception {
         List<String> rows = Files.readAllLines(Path.of("../../../spec/durations.txt")).stream()
                 .filter(line -> !line.isEmpty() && !line.startsWith("#"))
                 .toList();
@@ -29,7 +29,7 @@ class MessagesTest {
     }
 
     @Test
-    void aWrongArgumentIsNamedWithItsValue() {
+    void anInvalidArgumentIsReportedWithItsValue() {
         Builder builder = Plumeria.builder().endpoints("127.0.0.1:1");
         expect("lease must be between 500 ms and 1 h, not 30 ms", () -> builder.lease(Duration.ofMillis(30)));
         expect("lease must be between 500 ms and 1 h", () -> builder.lease(Duration.ofSeconds(3601)));

@@ -157,7 +157,7 @@ class OutageAdaptersTest {
 
     @Test
     @SuppressWarnings("LockNotBeforeTry") // Each unlock is a step of the test.
-    void aSuspendedViewRefusesATryAndWaitsAtItsLastUnlock(Plumeria other) throws Exception {
+    void aSuspendedLockViewRejectsATryAndWaitsAtItsLastUnlock(Plumeria other) throws Exception {
         try (Outage outage = new Outage(cluster)) {
             ThreadLock tried = outage.client.lock("tried").outageGrace(GRACE);
             ThreadLock unlocked = outage.client.lock("unlocked").outageGrace(GRACE);
@@ -197,7 +197,7 @@ class OutageAdaptersTest {
     }
 
     @Test
-    void aSuspendedLeaderOfSpringIntegrationStepsDownAndLeadsAgain(Plumeria other) throws Exception {
+    void aSuspendedSpringIntegrationLeaderStepsDownAndLeadsAgain(Plumeria other) throws Exception {
         try (Outage outage = new Outage(cluster)) {
             LockRegistryLeaderInitiator initiator =
                     new LockRegistryLeaderInitiator(new PlumeriaLockRegistry(outage.client, "", GRACE));
@@ -216,7 +216,7 @@ class OutageAdaptersTest {
     }
 
     @Test
-    void aTaskOfShedLockStartsAndGoesOnAfterAnOutage(Plumeria other) throws Exception {
+    void aShedLockTaskStartsAndContinuesAfterAnOutage(Plumeria other) throws Exception {
         try (Outage outage = new Outage(cluster)) {
             LockProvider provider = new PlumeriaLockProvider(outage.client, "", GRACE);
             SimpleLock lock = provider.lock(new LockConfiguration(Instant.now(), "running", GRACE, LEASE))

@@ -41,7 +41,7 @@ class OutageTest {
     private static final String INCOMPLETE = "may be incomplete";
     private static final Duration YEAR = Duration.ofDays(366);
 
-    private static Future<Boolean> confirming(Hold hold) {
+    private static Future<Boolean> startConfirm(Hold hold) {
         return inThread(() -> {
             hold.confirm();
             return true;
@@ -85,7 +85,7 @@ class OutageTest {
     }
 
     @Test
-    void theGraceCountsSleepBeginsAnewAndEndsByItself(Plumeria other) throws Exception {
+    void theGracePeriodIncludesSleepRestartsAndExpiresByItself(Plumeria other) throws Exception {
         try (Outage outage = new Outage(cluster)) {
             Duration most = GRACE.multipliedBy(2).dividedBy(3);
             Guard guard = outage.request("long").acquire();
@@ -103,7 +103,7 @@ class OutageTest {
 
             outage.step(most);
             assertThrows(UnavailableException.class, () -> guard.confirm(Duration.ZERO));
-            Future<Boolean> waiting = confirming(guard);
+            Future<Boolean> waiting = startConfirm(guard);
             outage.step(most);
             outage.client.clerk.step(outage.client.clerk.ticker::soon); // The next tick can be 5 s away.
             assertInstanceOf(LockLostException.class, failureOf(waiting));
@@ -115,7 +115,7 @@ class OutageTest {
     }
 
     @Test
-    void aRenewalAfterTheGraceRevivesNothing() throws Exception {
+    void aRenewalAfterTheGracePeriodRevivesNothing() throws Exception {
         try (Outage outage = new Outage(cluster)) {
             Guard guard = outage.request("slept").acquire();
             outage.step(GRACE.plus(LEASE));
@@ -129,7 +129,7 @@ class OutageTest {
     }
 
     @Test
-    void halfAJobIsNoSuccess() throws Exception {
+    void anIncompleteJobIsNotASuccess() throws Exception {
         try (Outage outage = new Outage(cluster)) {
             Guard manual = outage.request("half/bare").acquire();
             Guard confirmed = outage.request("half/confirmed").acquire();
@@ -243,7 +243,7 @@ class OutageTest {
     }
 
     @Test
-    void aStepOfTheClockCountsAsElapsedTime() throws Exception {
+    void aClockStepCountsAsElapsedTime() throws Exception {
         try (Outage outage = new Outage(cluster, Duration.ofHours(1))) {
             Guard guard = outage.client.acquire("stepped");
             outage.stopMember();

@@ -12,7 +12,7 @@ import org.junit.jupiter.api.Test;
 
 class PaceTest {
     @Test
-    void theClientFollowsTheTracesOfItsPace() throws Exception {
+    void clientPacingMatchesTheSharedTraces() throws Exception {
         String[] traces = Files.readString(Path.of("../../../spec/pacing.txt")).split("\ntrace ", -1);
         assertTrue(traces.length > 1);
         for (int trace = 1; trace < traces.length; trace++) {
@@ -56,8 +56,8 @@ class PaceTest {
             case "slack" -> pace.statusSlack(words.nextInt() == 1) / Clerk.MS;
             case "patience" -> pace.dialPostponement() / Clerk.MS;
             case "redial" -> pace.redialInterval() / Clerk.MS;
-            case "upkeep" -> pace.firstUpkeep(words.nextInt() == 1, lot) / Clerk.MS;
-            case "refill" -> Pace.fillPause(words.nextInt()) / Clerk.MS;
+            case "upkeep" -> pace.firstUpkeepAge(words.nextInt() == 1, lot) / Clerk.MS;
+            case "refill" -> Pace.refillDelay(words.nextInt()) / Clerk.MS;
             case "blind" -> Pace.blindDials(words.nextInt());
             default -> throw new IllegalArgumentException("the row has an unknown kind");
         };

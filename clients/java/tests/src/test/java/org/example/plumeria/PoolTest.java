@@ -64,7 +64,7 @@ class PoolTest {
     }
 
     @Test
-    void aDialWithoutAWelcomeEnds() throws Exception {
+    void aDialThatGetsNoWelcomeTimesOut() throws Exception {
         try (Plumeria client = builder.lease(Duration.ofSeconds(2)).build()) {
             beginSearch(client);
             DataInputStream sent = new DataInputStream(first.accept().getInputStream());
@@ -177,7 +177,7 @@ class PoolTest {
     }
 
     @Test
-    void aTlsHelloNamesThemTooAndACancelledDialSendsNoAlert() throws Exception {
+    void aTlsHelloListsTheWantedMembersAndACancelledDialSendsNoAlert() throws Exception {
         try (Plumeria client = builder.tls(SSLContext.getDefault()).build()) {
             dialSpare(client);
             DataInputStream received = new DataInputStream(first.accept().getInputStream());

@@ -91,7 +91,7 @@ class QuestionsTest {
     }
 
     @Test
-    void onlyARapidlyRepeatedRefusalOfTheSameLockPauses() {
+    void onlyRapidlyRepeatedRejectionsOfTheSameLockAreThrottled() {
         Refusals refusals = new Refusals();
         assertFalse(refusals.mustPause("a", 0));
         assertFalse(refusals.mustPause("b", 100_000));

@@ -39,7 +39,7 @@ class SecretsTest {
     }
 
     @Test
-    void eachExampleOfCredentialsGivesItsResult() throws IOException {
+    void eachCredentialsExampleGivesItsExpectedResult() throws IOException {
         Credentials valid = new Credentials("locks.example.org:7121", "shop", "CA\n", "CERT\n", "KEY\n");
         for (String row : Files.readAllLines(Path.of("../../../spec/credentials.txt"))) {
             String[] parts = row.replace("<CR>", "\r").replace("<LF>", "\n").split(": ", 2);
@@ -79,7 +79,7 @@ class SecretsTest {
     }
 
     @Test
-    void noExceptionRepeatsASecret() throws Exception {
+    void noExceptionRevealsASecret() throws Exception {
         SSLContext context = SSLContext.getDefault();
         for (String secret : texts("secret")) {
             Path path = Path.of(secret);
@@ -95,7 +95,7 @@ class SecretsTest {
     }
 
     @Test
-    void aMistypedPathIsRepeated() throws Exception {
+    void aMistypedPathIsShownInTheError() throws Exception {
         for (String text : texts("plain")) {
             String trace = trace(() -> Plumeria.builder().tls(Path.of(text), EMPTY, EMPTY));
             assertTrue(trace.contains(text), trace);

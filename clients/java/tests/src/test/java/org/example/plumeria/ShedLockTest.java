@@ -50,7 +50,7 @@ class ShedLockTest {
     }
 
     @Test
-    void aTaskReachesItsGuardAndKeepsItsOwnExceptionAfterItsTime(Plumeria client, Plumeria other) {
+    void aTaskCanAccessItsGuardAndKeepsItsOwnExceptionAfterItsLockExpires(Plumeria client, Plumeria other) {
         Exception failure = new Exception("the task fails");
         LockingTaskExecutor.Task work = () -> {
             Guard guard = PlumeriaLockProvider.currentGuard();

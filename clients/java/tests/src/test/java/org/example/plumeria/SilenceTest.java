@@ -59,7 +59,7 @@ class SilenceTest {
         return () -> run("sh", "-c", "kill -CONT " + pid);
     }
 
-    private static boolean hasSecondWay(Plumeria client) {
+    private static boolean hasSecondRoute(Plumeria client) {
         Pool pool = client.clerk.keeper.pool;
         return client.clerk.get(() -> !pool.dials.isEmpty() || !pool.spares.isEmpty());
     }
@@ -72,12 +72,12 @@ class SilenceTest {
             Future<Guard> late;
             try (AutoCloseable paused = pause()) {
                 late = client.request("late").acquireAsync();
-                waitUntil(() -> changes.contains(Change.DISCONNECTED) && hasSecondWay(client));
+                waitUntil(() -> changes.contains(Change.DISCONNECTED) && hasSecondRoute(client));
                 assertEquals(State.DISCONNECTED, client.state());
                 assertSame(link, client.clerk.link);
             }
             get(late).close();
-            waitUntil(() -> changes.size() >= 3 && client.state() == State.CONNECTED && !hasSecondWay(client));
+            waitUntil(() -> changes.size() >= 3 && client.state() == State.CONNECTED && !hasSecondRoute(client));
             assertEquals(List.of(Change.CONNECTED, Change.DISCONNECTED, Change.CONNECTED), changes);
             assertEquals("", client.clerk.keeper.route.failures());
             assertTrue(held.isValid());
@@ -91,11 +91,11 @@ class SilenceTest {
             Clerk clerk = client.clerk;
             long began = Clerk.mono();
             Promise<Status> answer = clerk.get(() -> {
-                clerk.link.end(Route.silence());
+                clerk.link.end(Route.silenceError());
                 return clerk.queries.start("", Call.status(), false);
             });
             waitUntil(answer::isDone);
-            long firstUpkeep = clerk.get(() -> clerk.pace.firstUpkeep(true, 0));
+            long firstUpkeep = clerk.get(() -> clerk.pace.firstUpkeepAge(true, 0));
             assertTrue(Clerk.mono() - began < firstUpkeep, "it has not waited for its first upkeep");
         }
     }
@@ -106,7 +106,7 @@ class SilenceTest {
             Clerk clerk = client.clerk;
             Route route = clerk.keeper.route;
             clerk.step(() -> {
-                clerk.link.end(Route.silence());
+                clerk.link.end(Route.silenceError());
                 route.members = Map.of();
             });
             waitUntil(() -> clerk.link != null);

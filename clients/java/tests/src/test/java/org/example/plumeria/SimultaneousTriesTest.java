@@ -58,7 +58,7 @@ class SimultaneousTriesTest {
     }
 
     /** Delays the calls of this kind until the returned future is completed. */
-    private CompletableFuture<Boolean> holdBack(int delayed) {
+    private CompletableFuture<Boolean> delayCalls(int delayed) {
         CompletableFuture<Boolean> resumed = new CompletableFuture<>();
         relay.onCall = call -> {
             if (call == delayed) {
@@ -74,7 +74,7 @@ class SimultaneousTriesTest {
 
     /** Makes several calls, all of which are waiting before the first one can get its lock. */
     private <T> List<T> simultaneously(Callable<T> call) throws Exception {
-        CompletableFuture<Boolean> resumed = holdBack(Relay.SUBMIT);
+        CompletableFuture<Boolean> resumed = delayCalls(Relay.SUBMIT);
         List<Future<T>> calls = new ArrayList<>();
         for (int i = 0; i < CALLS; i++) {
             calls.add(inThread(call));
@@ -89,7 +89,7 @@ class SimultaneousTriesTest {
     }
 
     /** Also checks that another try-acquire succeeds once the winners have released. */
-    private int winnersOf(Callable<Boolean> attempt) throws Exception {
+    private int countWinners(Callable<Boolean> attempt) throws Exception {
         int winners = Collections.frequency(simultaneously(attempt), true);
         assertTrue(attempt.call());
         return winners;
@@ -111,27 +111,27 @@ class SimultaneousTriesTest {
 
     @Test
     void onlyOneTryWins() throws Exception {
-        assertEquals(1, winnersOf(() -> tryBriefly(client.request("default"))));
-        assertEquals(1, winnersOf(() -> tryBriefly(client.request("cached").cache(true))));
-        assertEquals(1, winnersOf(() -> tryBriefly(client.request("uncached").cache(false))));
+        assertEquals(1, countWinners(() -> tryBriefly(client.request("default"))));
+        assertEquals(1, countWinners(() -> tryBriefly(client.request("cached").cache(true))));
+        assertEquals(1, countWinners(() -> tryBriefly(client.request("uncached").cache(false))));
     }
 
     @Test
     void onlyOneTryOfASetWins() throws Exception {
         LockRequest set = client.request("first", Mode.SHARED).and("second", Mode.EXCLUSIVE);
-        assertEquals(1, winnersOf(() -> tryBriefly(set)));
+        assertEquals(1, countWinners(() -> tryBriefly(set)));
     }
 
     @Test
     void onlyOneTryLockWins() throws Exception {
-        assertEquals(1, winnersOf(() -> tryBriefly(client.lock("view"))));
-        assertEquals(1, winnersOf(() -> tryBriefly(new PlumeriaLockRegistry(client, "").obtain("registry"))));
+        assertEquals(1, countWinners(() -> tryBriefly(client.lock("view"))));
+        assertEquals(1, countWinners(() -> tryBriefly(new PlumeriaLockRegistry(client, "").obtain("registry"))));
     }
 
     @Test
     void theWinnerCanReenter() throws Exception {
         Lock lock = client.lock("reentrant");
-        assertEquals(1, winnersOf(() -> {
+        assertEquals(1, countWinners(() -> {
             if (!lock.tryLock()) {
                 return false;
             }
@@ -146,7 +146,7 @@ class SimultaneousTriesTest {
     @Test
     void onlyOneShedLockTaskWins() throws Exception {
         PlumeriaLockProvider provider = new PlumeriaLockProvider(client, "");
-        assertEquals(1, winnersOf(() -> {
+        assertEquals(1, countWinners(() -> {
             Optional<SimpleLock> lock = provider.lock(new LockConfiguration(now, "task", DEADLINE, Duration.ZERO));
             lock.ifPresent(SimpleLock::unlock);
             return lock.isPresent();
@@ -155,22 +155,23 @@ class SimultaneousTriesTest {
 
     @Test
     void sharedTriesAllSucceed() throws Exception {
-        assertEquals(CALLS, winnersOf(() -> tryBriefly(client.request("shared", Mode.SHARED))));
+        assertEquals(CALLS, countWinners(() -> tryBriefly(client.request("shared", Mode.SHARED))));
         assertEquals(
-                CALLS, winnersOf(() -> tryBriefly(client.readWriteLock("read").readLock())));
+                CALLS,
+                countWinners(() -> tryBriefly(client.readWriteLock("read").readLock())));
     }
 
     @Test
     void callsWithATimeoutAllSucceed() throws Exception {
-        assertEquals(CALLS, winnersOf(() -> {
+        assertEquals(CALLS, countWinners(() -> {
             client.acquire("timed", DEADLINE).close();
             return true;
         }));
     }
 
     /** A burst needs several submissions, between which the first winner can release. */
-    private int winnersOfBurst(Semaphore semaphore, int tries) throws Exception {
-        CompletableFuture<Boolean> resumed = holdBack(Relay.SUBMIT);
+    private int countBurstWinners(Semaphore semaphore, int tries) throws Exception {
+        CompletableFuture<Boolean> resumed = delayCalls(Relay.SUBMIT);
         List<Future<Boolean>> calls = new ArrayList<>();
         for (int i = 0; i < tries; i++) {
             calls.add(semaphore.acquireAsync(Duration.ZERO).handle((permit, failure) -> {
@@ -194,14 +195,14 @@ class SimultaneousTriesTest {
     void onlyOneTryOfTheLastPermitWins() throws Exception {
         Semaphore semaphore = client.semaphore("last", 3);
         try (Permit held = semaphore.weight(2).acquire()) {
-            assertEquals(1, winnersOfBurst(semaphore, 3000));
+            assertEquals(1, countBurstWinners(semaphore, 3000));
             semaphore.tryAcquire().orElseThrow().close();
         }
     }
 
     @Test
     void triesOfPermitsThatFitTogetherAllSucceed() throws Exception {
-        assertEquals(CALLS, winnersOfBurst(client.semaphore("roomy", CALLS), CALLS));
+        assertEquals(CALLS, countBurstWinners(client.semaphore("roomy", CALLS), CALLS));
     }
 
     private Job pastJob(String name) {
@@ -226,7 +227,7 @@ class SimultaneousTriesTest {
 
     @Test
     void aPendingJobStillRunsAfterABriefGuard() throws Exception {
-        CompletableFuture<Boolean> resumed = holdBack(Relay.SUBMIT);
+        CompletableFuture<Boolean> resumed = delayCalls(Relay.SUBMIT);
         Future<Void> brief = client.request("brief").acquireAsync().thenAccept(Guard::close);
         Future<Turn.Status> job = inThread(() -> run(pastJob("brief")));
         awaitWaiters(2);
@@ -245,7 +246,7 @@ class SimultaneousTriesTest {
     void aJobThatIsOnlyBeingCheckedFailsNoOtherJob() throws Exception {
         assertEquals(Turn.Status.RUNS, run(pastJob("checked")));
 
-        CompletableFuture<Boolean> resumed = holdBack(Relay.SUBMIT);
+        CompletableFuture<Boolean> resumed = delayCalls(Relay.SUBMIT);
         Future<Turn.Status> earlier = inThread(() -> run(client.job("checked", now.minus(Duration.ofHours(2)), now)));
         awaitWaiters(1);
         Future<Turn.Status> next = inThread(() -> run(client.job("checked", now, now.plus(Duration.ofHours(1)))));
@@ -257,7 +258,7 @@ class SimultaneousTriesTest {
     }
 
     @Test
-    void aJobWaitsForALocalHolderThatIsNoRun() throws Exception {
+    void aJobWaitsForALocalHolderThatIsNotAJobRun() throws Exception {
         Guard guard = client.request("held").acquire();
         Future<Turn.Status> job = inThread(() -> run(pastJob("held")));
         assertThrows(TimeoutException.class, () -> job.get(300, TimeUnit.MILLISECONDS));

@@ -85,7 +85,7 @@ class SparesTest {
     }
 
     @Test
-    void withoutPermissionItClosesTheSparesAndDialsThatASearchHasLeft() throws Exception {
+    void withoutPermissionAClientClosesSparesAndDialsLeftByASearch() throws Exception {
         startMembers();
         try (Plumeria client = connect(FORWARDING_PORTS);
                 FakeMember fake = new FakeMember()) {

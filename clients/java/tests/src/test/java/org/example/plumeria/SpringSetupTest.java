@@ -203,7 +203,7 @@ class SpringSetupTest {
     }
 
     @Test
-    void theCheckOfThePrefixCreatesNoPrototypeBean() {
+    void thePrefixCheckCreatesNoPrototypeBean() {
         try (ConfigurableApplicationContext context =
                 application(ElectionPerTenant.class).run("--plumeria.prefix=shop/")) {
             var election = context.getBean(LockRegistryLeaderInitiator.class, context.getBean(LockRegistry.class), "a");

@@ -103,7 +103,7 @@ class SpringTest {
     }
 
     @Test
-    void aLeaderOfSpringIntegrationLearnsOfItsLossAndLeadsAgain(Plumeria other) throws Exception {
+    void aSpringIntegrationLeaderLearnsOfItsLossAndLeadsAgain(Plumeria other) throws Exception {
         try (ConfigurableApplicationContext application = start()) {
             LockRegistryLeaderInitiator initiator =
                     new LockRegistryLeaderInitiator(application.getBean(LockRegistry.class));
@@ -121,7 +121,7 @@ class SpringTest {
     }
 
     @Test
-    void aTaskOfShedLockStaysLockedAtLeastAndAtMostForItsTimes() throws Exception {
+    void aShedLockTaskHonoursLockAtLeastForAndLockAtMostFor() throws Exception {
         try (ConfigurableApplicationContext application = start("plumeria.lease=5s")) {
             LockProvider provider = application.getBean(LockProvider.class);
             Instant now = Instant.now();
@@ -145,7 +145,7 @@ class SpringTest {
     }
 
     @Test
-    void theOutageGraceReachesBothAdaptersAndAWrongOneStopsTheStart() {
+    void theGracePeriodReachesBothAdaptersAndAnInvalidOneFailsStartup() {
         try (ConfigurableApplicationContext application = start("plumeria.outage-grace=5m")) {
             ThreadLock view =
                     (ThreadLock) application.getBean(LockRegistry.class).obtain("graced");

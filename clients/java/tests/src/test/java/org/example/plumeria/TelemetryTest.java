@@ -119,7 +119,7 @@ class TelemetryTest {
     }
 
     @Test
-    void aStuckLockIsVisibleAndAUseIsRecordedBeforeTheRegistryCloses() throws Exception {
+    void aStuckLockIsVisibleAndAnAcquisitionIsRecordedBeforeTheRegistryCloses() throws Exception {
         var registry = new PrometheusMeterRegistry(PrometheusConfig.DEFAULT);
         Listener slow = use -> LockSupport.parkNanos(20_000_000);
         AtomicReference<String> last = new AtomicReference<>();

@@ -13,7 +13,7 @@ import org.junit.jupiter.api.Test;
 
 class TicketTest {
     @Test
-    void aTicketHasTheTextOfTheProtocolAndAValidName() {
+    void aTicketMatchesTheProtocolTextAndHasAValidName() {
         UUID cluster = new UUID(0x0f0e0d0c0b0a0908L, 0x0706050403020100L);
         byte[] secret = HexFormat.of().parseHex("f0f1f2f3f4f5f6f7f8f9fafbfcfdfeff");
         assertEquals(
@@ -26,7 +26,7 @@ class TicketTest {
     }
 
     @Test
-    void aTicketSurvivesSpacesAroundItAndNoOtherChange() {
+    void aTicketToleratesSurroundingSpacesButNoOtherChange() {
         Random random = new Random(13);
         List<String> letters = List.of("a", "/", " ", "ö", "€", "🔒");
         for (int round = 0; round < Support.shortOrLong(1000, 20_000); round++) {

@@ -71,7 +71,7 @@ class TransactionsTest {
     }
 
     @Test
-    void aUseCanAllowItsReleaseBeforeTheCommit(Plumeria client) {
+    void anAcquisitionCanAllowItsReleaseBeforeTheCommit(Plumeria client) {
         var inner = new TransactionTemplate(transactions.getTransactionManager());
         inner.setPropagationBehavior(TransactionDefinition.PROPAGATION_REQUIRES_NEW);
         LockRequest request = client.request("allowed").allow(Warning.RELEASE_BEFORE_COMMIT);
@@ -143,7 +143,7 @@ class TransactionsTest {
     }
 
     @Test
-    void aReleaseAfterTheCommitAndASharedLockAreNoMistakes(Plumeria client) throws Exception {
+    void aReleaseAfterTheCommitAndASharedLockAreNotMistakes(Plumeria client) throws Exception {
         Guard exclusive = client.acquire("c");
         transactions.executeWithoutResult(status -> {
             increment(client.readWriteLock("d").readLock());

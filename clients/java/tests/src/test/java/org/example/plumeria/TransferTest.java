@@ -124,7 +124,7 @@ class TransferTest {
     }
 
     /** Cancels a claim whose request was lost in transit. Call it in a step. */
-    private static void cancelUnderWay(LockRequest claim) {
+    private static void cancelInFlight(LockRequest claim) {
         Future<Guard> future = claim.acquireAsync();
         claim.clerk.settle();
         Outbox outbox = claim.clerk.openSession().outbox;
@@ -137,7 +137,7 @@ class TransferTest {
         LockRequest claim = client.requestClaim(client.acquire("cancelled").transfer(HOUR));
         client.clerk.step(() -> claim.acquireAsync().cancel(false));
         assertEquals(1, client.inspect("cancelled").holders().size());
-        client.clerk.step(() -> cancelUnderWay(claim));
+        client.clerk.step(() -> cancelInFlight(claim));
         waitUntil(() -> client.clerk.get(client.clerk.locks::isEmpty));
         assertEquals(1, client.inspect("cancelled").holders().size());
         client.clerk.step(() -> {
@@ -167,7 +167,7 @@ class TransferTest {
     void aRetryGetsTheGrantOfACancelledClaim(Plumeria client) throws Exception {
         LockRequest claim = client.requestClaim(client.acquire("retried").transfer(HOUR));
         Future<Guard> retry = client.clerk.get(() -> {
-            cancelUnderWay(claim);
+            cancelInFlight(claim);
             return claim.acquireAsync();
         });
         get(retry).close();
@@ -175,7 +175,7 @@ class TransferTest {
     }
 
     @Test
-    void theBlockOfAClaimWaitsForALostBlock(Plumeria client) throws Exception {
+    void aClaimsSectionWaitsForAStaleSection(Plumeria client) throws Exception {
         ThreadLock view = client.lock("lost");
         view.lock();
         client.loseLocks();

@@ -12,15 +12,15 @@ class TrialsTest {
     @Test
     void seventeenLostTrialsStopMostCachingUntilTrialsAreWonAgain() {
         lose(16);
-        assertEquals(6400, favoured("new"));
+        assertEquals(6400, countTrials("new"));
         lose(1);
-        assertEquals(1500, favoured("new"), 100);
+        assertEquals(1500, countTrials("new"), 100);
         lose(100);
-        assertEquals(100, favoured("new"), 10);
+        assertEquals(100, countTrials("new"), 10);
         for (int name = 0; name < 17; name++) {
             trials.onWon("stays/" + name);
         }
-        assertEquals(6400, favoured("new"));
+        assertEquals(6400, countTrials("new"));
     }
 
     @Test
@@ -30,8 +30,8 @@ class TrialsTest {
         trials.onWon("stays");
         lose(100);
         trials.onLost("loses");
-        assertEquals(6400, favoured("stays"));
-        assertTrue(favoured("forgotten") < 200 && favoured("loses") < 200);
+        assertEquals(6400, countTrials("stays"));
+        assertTrue(countTrials("forgotten") < 200 && countTrials("loses") < 200);
     }
 
     private void lose(int count) {
@@ -41,9 +41,9 @@ class TrialsTest {
     }
 
     /** Counts how many of 6,400 grants would get a trial. */
-    private int favoured(String name) {
+    private int countTrials(String name) {
         return (int) LongStream.rangeClosed(1, 6400)
-                .filter(token -> trials.favours(name, token))
+                .filter(token -> trials.getsTrial(name, token))
                 .count();
     }
 }

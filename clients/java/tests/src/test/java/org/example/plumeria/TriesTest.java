@@ -70,8 +70,8 @@ class TriesTest {
     }
 
     /** The answer that the holder would give to an exclusive try-acquire. */
-    private static boolean saysYes(Plumeria holder, String name) {
-        return holder.clerk.get(() -> holder.clerk.isInUseAgainst(name, Mode.EXCLUSIVE));
+    private static boolean reportsInUse(Plumeria holder, String name) {
+        return holder.clerk.get(() -> holder.clerk.hasConflictingGuard(name, Mode.EXCLUSIVE));
     }
 
     /** Makes a try-acquire that must fail. */
@@ -121,7 +121,7 @@ class TriesTest {
     }
 
     @Test
-    void aHolderSaysYesOnlyUntilItsGuardIsClosed(Plumeria holder, Plumeria asker) throws Exception {
+    void aHolderReportsInUseOnlyUntilItsGuardIsClosed(Plumeria holder, Plumeria asker) throws Exception {
         try (Guard guard = holder.request("cached").cache(true).acquire()) {
             waitUntil(() -> isInUse(asker, "cached", Mode.EXCLUSIVE) && isInUse(asker, "cached", Mode.SHARED));
         }
@@ -133,12 +133,12 @@ class TriesTest {
     }
 
     @Test
-    void aSharedLockIsInUseAgainstWritersUntilItsLastReaderStops(Plumeria holder, Plumeria asker) throws Exception {
+    void aSharedLockIsInUseForWritersUntilItsLastReaderStops(Plumeria holder, Plumeria asker) throws Exception {
         LockRequest read = holder.request("shared", Mode.SHARED).cache(true);
         try (Guard first = read.acquire()) {
             read.acquire().close();
             waitUntil(() -> isInUse(asker, "shared", Mode.EXCLUSIVE));
-            assertFalse(holder.clerk.get(() -> holder.clerk.isInUseAgainst("shared", Mode.SHARED)));
+            assertFalse(holder.clerk.get(() -> holder.clerk.hasConflictingGuard("shared", Mode.SHARED)));
         }
         assertFalse(isInUse(asker, "shared", Mode.EXCLUSIVE));
     }
@@ -150,7 +150,7 @@ class TriesTest {
         Future<String> forced = inThread(() -> lockctl(cluster.endpoints(), "force-release", token, "forced"));
         assertEquals(Loss.FORCED, lossOf(guard));
         assertEquals(1, holder.clerk.get(() -> holder.clerk.lock("forced").users));
-        assertFalse(saysYes(holder, "forced"));
+        assertFalse(reportsInUse(holder, "forced"));
         assertThrows(LockLostException.class, guard::close);
         get(forced);
     }
@@ -172,11 +172,11 @@ class TriesTest {
             List<String> answers = new CopyOnWriteArrayList<>();
             relay.onCall = call -> {
                 if (call == Relay.BEGIN_RUN || call == Relay.END_RUN) {
-                    answers.add((call == Relay.BEGIN_RUN ? "check " : "report ") + saysYes(holder, "job"));
+                    answers.add((call == Relay.BEGIN_RUN ? "check " : "report ") + reportsInUse(holder, "job"));
                 }
             };
             Job job = job(holder, "job");
-            job.runOnce(guard -> answers.add("work " + saysYes(holder, "job")));
+            job.runOnce(guard -> answers.add("work " + reportsInUse(holder, "job")));
             assertEquals(Turn.Status.DONE, job.runOnce(guard -> {}).status());
             assertEquals(List.of("check false", "check false", "work true", "report false", "check false"), answers);
         }
@@ -189,19 +189,19 @@ class TriesTest {
             CompletableFuture<Boolean> duringCheck = new CompletableFuture<>();
             relay.onCall = call -> {
                 if (call == Relay.BEGIN_RUN) {
-                    duringCheck.complete(saysYes(holder, "task"));
+                    duringCheck.complete(reportsInUse(holder, "task"));
                 }
             };
             try (TaskLock lock = TaskLock.tryAcquire(holder, "task", Instant.now(), DEADLINE, DEADLINE, Duration.ZERO)
                     .orElseThrow()) {
                 assertFalse(get(duringCheck));
-                assertTrue(saysYes(holder, "task"));
+                assertTrue(reportsInUse(holder, "task"));
             }
         }
     }
 
     @Test
-    void aTryOfALockInUseCostsOneQuestionAndNoRequest(Plumeria holder) throws Exception {
+    void aTryOnALockInUseCostsOneInUseCheckAndNoRequest(Plumeria holder) throws Exception {
         try (Relay relay = relay();
                 Plumeria client = connect(relay);
                 Turn turn = job(holder, "busy").begin()) {
@@ -213,7 +213,7 @@ class TriesTest {
     }
 
     @Test
-    void aQueuedTryAsksAgainUntilTheHolderSaysYes(Plumeria holder) throws Exception {
+    void aQueuedTryKeepsAskingUntilTheHolderReportsInUse(Plumeria holder) throws Exception {
         try (Relay relay = relay();
                 Plumeria client = connect(relay);
                 Guard guard = holder.acquire("late")) {
@@ -229,7 +229,7 @@ class TriesTest {
     }
 
     @Test
-    void theTimerEndsATryIfTheHolderIsSilentAndLeavesNoQuestionBehind() throws Exception {
+    void aTryTimesOutIfTheHolderIsSilentAndLeavesNoPendingCheck() throws Exception {
         CompletableFuture<Boolean> resumed = new CompletableFuture<>();
         try (Relay relay = relay();
                 Plumeria holder = connect(relay);
@@ -253,7 +253,7 @@ class TriesTest {
     }
 
     @Test
-    void noAnswerEndsATryAfterTheRelease(Plumeria first, Plumeria second) throws Exception {
+    void aTryAfterTheReleaseIsNotFailedByAnInUseAnswer(Plumeria first, Plumeria second) throws Exception {
         for (int turn = 0; turn < 200; turn++) {
             LockRequest request =
                     (turn % 2 == 0 ? first : second).request("turns").cache(turn % 3 == 0);
@@ -266,7 +266,7 @@ class TriesTest {
     }
 
     @Test
-    void plainAcquiresAndTriesOfCachedLocksAskNothing() throws Exception {
+    void plainAcquiresAndTriesOfCachedLocksSkipTheInUseCheck() throws Exception {
         try (Relay relay = relay();
                 Plumeria client = connect(relay)) {
             LockRequest request = client.request("plain").cache(true);

@@ -46,9 +46,9 @@ class ViewsTest {
                                     for (int task = 0; task < tasks.length; task++) {
                                         Lock second = client.lock("second/" + pool.getParallelism() + "/" + task % 40);
                                         tasks[task] = CompletableFuture.runAsync(
-                                                () -> under(client.lock("first"), () -> {
+                                                () -> withLock(client.lock("first"), () -> {
                                                     assertEquals(1, inside.incrementAndGet());
-                                                    under(second, inside::decrementAndGet);
+                                                    withLock(second, inside::decrementAndGet);
                                                 }),
                                                 pool);
                                     }
@@ -65,7 +65,7 @@ class ViewsTest {
                 Guard holder = client.acquire("pool")) {
             CompletableFuture<?>[] tasks = new CompletableFuture<?>[8];
             for (int task = 0; task < tasks.length; task++) {
-                tasks[task] = CompletableFuture.runAsync(() -> under(client.lock("pool"), () -> {}), pool);
+                tasks[task] = CompletableFuture.runAsync(() -> withLock(client.lock("pool"), () -> {}), pool);
             }
             waitUntil(() -> client.clerk.get(client.clerk.waiters::size) >= pool.getParallelism());
             pool.execute(holder::close);
@@ -74,11 +74,11 @@ class ViewsTest {
     }
 
     @Test
-    void aCachedViewNeedsNoWaiterButDoesNotPassALostBlock() throws Exception {
+    void aCachedLockViewNeedsNoWaiterButWaitsForAStaleSection() throws Exception {
         try (Plumeria client =
                 cluster.builder().lease(Duration.ofHours(1)).cache(true).connect()) {
             Lock lock = client.lock("cached");
-            under(lock, () -> {});
+            withLock(lock, () -> {});
             Thread.currentThread().interrupt();
             assertTrue(lock.tryLock() && Thread.interrupted());
             assertEquals(1, client.clerk.get(() -> client.clerk.arrivals));
@@ -89,7 +89,7 @@ class ViewsTest {
         }
     }
 
-    private static void under(Lock lock, Runnable work) {
+    private static void withLock(Lock lock, Runnable work) {
         lock.lock();
         try {
             work.run();
@@ -121,7 +121,7 @@ class ViewsTest {
     }
 
     @Test
-    void aLostViewExcludesOtherThreadsUntilItsUnlock(Plumeria client) throws Exception {
+    void aLostLockViewExcludesOtherThreadsUntilItIsUnlocked(Plumeria client) throws Exception {
         ThreadLock lock = client.lock("lost");
         assertTrue(lock.tryLock(1, TimeUnit.MINUTES));
         Future<Integer> next = client.request("lost").useAsync(guard -> CompletableFuture.completedFuture(1));

@@ -66,7 +66,7 @@ class WaitsTest {
     }
 
     @Test
-    void aTimeoutShorterThanARoundTripIsNoOutage(Plumeria holder) throws Exception {
+    void aTimeoutShorterThanARoundTripIsNotAnOutage(Plumeria holder) throws Exception {
         try (Plumeria client = cluster.builder().build()) {
             for (int round = 0; round < 5; round++) {
                 String name = "short/" + round;
@@ -141,7 +141,7 @@ class WaitsTest {
     }
 
     @Test
-    void aHangingMemberCostsTheReleasesOneWait() throws Exception {
+    void aHungMemberDelaysReleasesOnlyOnce() throws Exception {
         try (Plumeria client = cluster.builder().lease(Duration.ofMinutes(10)).connect()) {
             List<Guard> guards = new ArrayList<>();
             for (int lock = 0; lock < 20; lock++) {
@@ -165,7 +165,7 @@ class WaitsTest {
     }
 
     @Test
-    void aUseThatTimesOutOrIsCancelledLeavesTheQueue(Plumeria holder, Plumeria client) throws Exception {
+    void anAcquisitionThatTimesOutOrIsCancelledLeavesTheQueue(Plumeria holder, Plumeria client) throws Exception {
         AtomicInteger runs = new AtomicInteger();
         for (boolean cancels : List.of(true, false)) {
             try (Guard held = holder.acquire("withdrawn", DEADLINE)) {
@@ -185,7 +185,7 @@ class WaitsTest {
     }
 
     @Test
-    void aCancelledUseKeepsTheLockUntilItsWorkEnds(Plumeria client, Plumeria other) throws Exception {
+    void aCancelledAcquisitionKeepsTheLockUntilItsWorkEnds(Plumeria client, Plumeria other) throws Exception {
         CompletableFuture<Guard> started = new CompletableFuture<>();
         CompletableFuture<String> work = new CompletableFuture<>();
         CompletableFuture<String> use = client.request("working").useAsync(guard -> {
@@ -200,7 +200,7 @@ class WaitsTest {
     }
 
     @Test
-    void aUseThatIsCancelledAtItsGrantKeepsNoLock(Plumeria client, Plumeria other) throws Exception {
+    void anAcquisitionCancelledAtItsGrantKeepsNoLock(Plumeria client, Plumeria other) throws Exception {
         for (int round = 0; round < 200; round++) {
             CompletableFuture<Integer> use = client.request("raced").cache(true).useAsync(guard -> completedFuture(1));
             Thread.sleep(round % 2);
@@ -210,7 +210,7 @@ class WaitsTest {
     }
 
     @Test
-    void aUseReportsTheFailureOfItsWorkBeforeALoss(Plumeria client, Plumeria other) throws Exception {
+    void anAcquisitionReportsItsWorksFailureBeforeALoss(Plumeria client, Plumeria other) throws Exception {
         LockRequest request = client.request("failing");
         RuntimeException failure = new IllegalStateException("the work fails");
         assertSame(failure, failureOf(request.useAsync(guard -> {
@@ -232,7 +232,7 @@ class WaitsTest {
     }
 
     @Test
-    void blockedActionsDelayNoOtherFuture(Plumeria client) throws Exception {
+    void blockedCallbacksDelayNoOtherFuture(Plumeria client) throws Exception {
         AtomicInteger blocked = new AtomicInteger();
         CompletableFuture<Boolean> end = new CompletableFuture<>();
         List<CompletableFuture<Boolean>> actions = new ArrayList<>();
@@ -257,7 +257,7 @@ class WaitsTest {
     }
 
     @Test
-    void aUseWithoutWorkTakesNoLock(Plumeria client) throws Exception {
+    void anAcquisitionWithoutWorkTakesNoLock(Plumeria client) throws Exception {
         assertThrows(NullPointerException.class, () -> client.request("null").useAsync(null));
         assertThrows(NullPointerException.class, () -> client.request("null").useAsync(DEADLINE, null));
         client.acquire("null", DEADLINE).close();
@@ -324,7 +324,7 @@ class WaitsTest {
     }
 
     @Test
-    void aRunHasAnOutcome(Plumeria client) throws Exception {
+    void aRunRecordsItsOutcome(Plumeria client) throws Exception {
         Duration day = Duration.ofDays(1);
         client.job("outcome/0", day, Duration.ZERO).runOnce(guard -> {});
         failureOf(client.job("outcome/1", day, Duration.ZERO).runOnceAsync(guard -> {

@@ -77,7 +77,7 @@ class WarningsTest {
     }
 
     @Test
-    void aDroppedGuardOrPermitStaysTaken(Plumeria client) throws Exception {
+    void aDroppedGuardOrPermitStaysHeld(Plumeria client) throws Exception {
         try (Guard kept = client.acquire("kept")) {
             client.request("limited").maxHold(Duration.ofHours(1)).acquire();
             client.request("dropped/cached").cache(true).acquire().close();
@@ -98,7 +98,7 @@ class WarningsTest {
     }
 
     @Test
-    void eachBlockBehindALostOneIsReportedOnce(Plumeria client) throws Exception {
+    void eachSectionWaitingBehindAStaleOneIsReportedOnce(Plumeria client) throws Exception {
         Function<Mode, Future<Integer>> block =
                 mode -> client.request("behind", mode).useAsync(guard -> CompletableFuture.completedFuture(1));
         List<Future<Integer>> blocks = new ArrayList<>();
@@ -118,7 +118,7 @@ class WarningsTest {
     }
 
     @Test
-    void aThreadWaitsForItsOwnBlock(Plumeria client) throws Exception {
+    void aThreadWaitingForItsOwnSectionIsReported(Plumeria client) throws Exception {
         for (Mode mode : Mode.values()) {
             String name = "own/" + mode;
             Future<Boolean> nested = inThread(() -> {
@@ -131,7 +131,7 @@ class WarningsTest {
     }
 
     @Test
-    void anotherThreadTakesTheGrantOfALostBlock(Plumeria client) throws Exception {
+    void anotherThreadTakingAStaleSectionsGrantIsReported(Plumeria client) throws Exception {
         assertThrows(
                 LockLostException.class,
                 () -> client.request("passed", Mode.SHARED).use(guard -> {

@@ -89,7 +89,7 @@ public final class Answers {
     public record Status(boolean isServing, long view, long primary, Map<Long, Member> members) {
         static Status read(Decoder in) throws ProtocolException {
             in.number();
-            in.skipWideNumber();
+            in.skipUint128();
             in.number();
             boolean isServing = in.flag();
             in.optional(Decoder::text);

@@ -26,26 +26,26 @@ public record Credentials(String endpoints, String cluster, String authority, St
         }
         String encoded = line.substring(PREFIX.length());
         if (!encoded.matches("[A-Za-z0-9_-]*")) {
-            throw wrong(source, "has a character other than letters, digits, '-' and '_'");
+            throw invalid(source, "has a character other than letters, digits, '-' and '_'");
         }
         if (encoded.length() < 4) {
-            throw wrong(source, "is cut off");
+            throw invalid(source, "is cut off");
         }
         int length = new BigInteger(1, Base64.getUrlDecoder().decode(encoded.substring(0, 4))).intValue();
         if (line.length() != length) {
             String problem = line.length() < length ? "is cut off" : "is too long";
-            throw wrong(source, problem + " (" + line.length() + " characters instead of " + length + ")");
+            throw invalid(source, problem + " (" + line.length() + " characters instead of " + length + ")");
         }
         byte[] bytes =
                 encoded.length() % 4 == 1 ? new byte[0] : Base64.getUrlDecoder().decode(encoded);
         int end = bytes.length - CHECKSUM_BYTES;
         if (end < LENGTH_BYTES
                 || !Arrays.equals(sha256(Arrays.copyOf(bytes, end)), 0, CHECKSUM_BYTES, bytes, end, bytes.length)) {
-            throw wrong(source, "is damaged");
+            throw invalid(source, "is damaged");
         }
         String[] fields = new String(bytes, LENGTH_BYTES, end - LENGTH_BYTES, UTF_8).split("\0", -1);
         if (fields.length != 5) {
-            throw wrong(source, "is damaged");
+            throw invalid(source, "is damaged");
         }
         return new Credentials(fields[0], fields[1], fields[2], fields[3], fields[4]);
     }
@@ -55,7 +55,7 @@ public record Credentials(String endpoints, String cluster, String authority, St
         return "Credentials[...]";
     }
 
-    private static IllegalArgumentException wrong(String source, String problem) {
+    private static IllegalArgumentException invalid(String source, String problem) {
         return new IllegalArgumentException(source + " " + problem + "; copy the whole 'credentials' file");
     }
 

@@ -40,7 +40,7 @@ public final class Decoder {
         return value;
     }
 
-    void skipWideNumber() throws ProtocolException {
+    void skipUint128() throws ProtocolException {
         for (int bytes = 1; nextByte() >= 0x80; bytes++) {
             require(bytes < WIDE_BYTES_MAX, "a number is too large");
         }

@@ -22,7 +22,7 @@ public record Endpoint(String host, int port) {
         }
         Matcher parts = TCP.matcher(text);
         if (!parts.matches() || Integer.parseInt(parts.group(3)) > 0xffff) {
-            throw new IllegalArgumentException(Secrets.quoted(Secrets.canBeSecret(list) ? list : text)
+            throw new IllegalArgumentException(Secrets.quoted(Secrets.looksLikeSecret(list) ? list : text)
                     + " is not an address; use HOST:PORT, [IPV6]:PORT or unix:PATH, with commas between addresses");
         }
         return new Endpoint(parts.group(parts.group(1) == null ? 2 : 1), Integer.parseInt(parts.group(3)));

@@ -62,7 +62,7 @@ public final class PemFiles implements Supplier<SSLContext> {
         for (int i = 0; i < parts.size(); i++) {
             // An exception from reading the file would reveal the path, even when wrapped as a cause.
             Path path = parts.get(i).path();
-            if (Secrets.canBeSecret(path.toString()) && !Files.exists(path)) {
+            if (Secrets.looksLikeSecret(path.toString()) && !Files.exists(path)) {
                 throw new IllegalArgumentException(
                         NAMES.get(i) + " is not an existing file; set it to the file's path, not its content");
             }

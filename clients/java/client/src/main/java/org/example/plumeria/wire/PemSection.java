@@ -63,7 +63,7 @@ record PemSection(String label, int line, String body) {
             String label = text.substring(start, end);
             // Error messages quote the label. If its dashes are missing in a single-line file, the label would include
             // the key.
-            if (!label.contains("\n") && !Secrets.canBeSecret(label)) {
+            if (!label.contains("\n") && !Secrets.looksLikeSecret(label)) {
                 return label;
             }
         }

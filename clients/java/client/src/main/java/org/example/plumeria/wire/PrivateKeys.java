@@ -48,7 +48,7 @@ final class PrivateKeys {
         try {
             PrivateKey key =
                     KeyFactory.getInstance(certified.getAlgorithm()).generatePrivate(new PKCS8EncodedKeySpec(pkcs8));
-            return arePair(key, certified) ? Optional.of(key) : Optional.empty();
+            return isKeyPair(key, certified) ? Optional.of(key) : Optional.empty();
         } catch (GeneralSecurityException e) {
             // The key is damaged, or of a different type.
             return Optional.empty();
@@ -96,7 +96,7 @@ final class PrivateKeys {
         return out.toByteArray();
     }
 
-    private static boolean arePair(PrivateKey key, PublicKey certified) throws GeneralSecurityException {
+    private static boolean isKeyPair(PrivateKey key, PublicKey certified) throws GeneralSecurityException {
         if (key instanceof RSAKey own && certified instanceof RSAKey other) {
             return own.getModulus().equals(other.getModulus());
         }

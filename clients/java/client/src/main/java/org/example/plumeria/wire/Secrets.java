@@ -12,14 +12,14 @@ final class Secrets {
     private Secrets() {}
 
     /** Whether the text looks like a key, a token, a ticket or an address with a password. */
-    static boolean canBeSecret(String text) {
+    static boolean looksLikeSecret(String text) {
         return FORMS.matcher(text).find()
                 || LONG_WORD.matcher(text).results().map(MatchResult::group).anyMatch(Secrets::isRandom);
     }
 
     /** Returns the text in quotes, unless it could be a secret. */
     static String quoted(String text) {
-        return canBeSecret(text) ? "<not shown: it can be a secret>" : "'" + text + "'";
+        return looksLikeSecret(text) ? "<not shown: it can be a secret>" : "'" + text + "'";
     }
 
     private static boolean isRandom(String word) {

@@ -121,7 +121,7 @@ public final class Driver {
         System.exit(0);
     }
 
-    private synchronized void say(String id, String answer) {
+    private synchronized void respond(String id, String answer) {
         if (!isEnding) {
             System.out.println(id + " " + answer.replace('\n', ' '));
         } else {
@@ -136,21 +136,21 @@ public final class Driver {
             return;
         }
         try {
-            say(id, execute(command, id, words));
+            respond(id, execute(command, id, words));
         } catch (InUseException e) {
-            say(id, "timeout");
+            respond(id, "timeout");
         } catch (TicketSpentException e) {
-            say(id, "spent");
+            respond(id, "spent");
         } catch (TransferUnknownException e) {
-            say(id, "unknown " + e.ticket() + " " + e);
+            respond(id, "unknown " + e.ticket() + " " + e);
         } catch (UnavailableException e) {
-            say(id, (e.isTimeout() ? "lost timeout+unavailable " : "lost unavailable ") + e.getMessage());
+            respond(id, (e.isTimeout() ? "lost timeout+unavailable " : "lost unavailable ") + e.getMessage());
         } catch (LockLostException e) {
-            say(id, "lost lost " + e.getMessage());
+            respond(id, "lost lost " + e.getMessage());
         } catch (ClosedException e) {
-            say(id, "lost closed " + e.getMessage());
+            respond(id, "lost closed " + e.getMessage());
         } catch (InterruptedException | IOException | RuntimeException e) {
-            say(id, "error " + e);
+            respond(id, "error " + e);
         }
     }
 
@@ -214,7 +214,7 @@ public final class Driver {
             case "once" -> once(job(words));
             case "job" -> {
                 Job job = job(words).retryAfterFailure();
-                yield runBlock(id, work -> job.runOnce(work::run));
+                yield runSection(id, work -> job.runOnce(work::run));
             }
             case "use" ->
                 use(words.get(0), Integer.parseInt(words.get(1)), words.get(2).equals("token"));
@@ -254,7 +254,7 @@ public final class Driver {
     private String enter(String id, List<String> words) throws InterruptedException {
         LockRequest plain = request(words.get(0), words.get(1).equals("shared") ? Mode.SHARED : Mode.EXCLUSIVE);
         LockRequest request = words.size() > 3 ? plain.maxHold(millis(words.get(3))) : plain;
-        return runBlock(id, work -> {
+        return runSection(id, work -> {
             if (words.get(2).equals("-1")) {
                 request.use(work);
             } else {
@@ -269,18 +269,18 @@ public final class Driver {
     }
 
     /** Returns the answer to the command that ends the critical section, or "skipped" if the work does not run. */
-    private String runBlock(String id, Block block) throws InterruptedException {
+    private String runSection(String id, Block block) throws InterruptedException {
         String[] answer = {"skipped"};
         Request.Work<Guard, InterruptedException> work = guard -> {
             BlockingQueue<String> commands = new LinkedBlockingQueue<>();
             keep(id, guard);
             blocks.put(id, commands);
-            say(id, "granted " + guard.token());
+            respond(id, "granted " + guard.token());
             String command = commands.take();
             for (; command.equals("nest"); command = commands.take()) {
                 long[] token = {0};
                 request(guard.name(), Mode.EXCLUSIVE).use(inner -> token[0] = inner.token());
-                say(id, "nested " + token[0]);
+                respond(id, "nested " + token[0]);
             }
             answer[0] = command.equals("finish") ? "finished" : "released";
         };
@@ -382,10 +382,10 @@ public final class Driver {
 
     private String block(String id, String name, Duration stop) throws InterruptedException {
         try (Guard guard = request(name, Mode.EXCLUSIVE).acquire()) {
-            say(id, "entered");
+            respond(id, "entered");
             guard.lost().toCompletableFuture().join();
             Thread.sleep(stop);
-            say(id, "left");
+            respond(id, "left");
         }
         return "error the close did not report the loss";
     }

@@ -140,7 +140,7 @@ public final class FencedTransactions {
             return transact(own, hold, work);
         }
         Supplier<T> checked =
-                jpa.forgetReads(work, followsOther && TransactionSynchronizationManager.hasResource(dataSource));
+                jpa.detachEntities(work, followsOther && TransactionSynchronizationManager.hasResource(dataSource));
         try {
             return transact(own, hold, checked);
         } catch (RuntimeException e) {
@@ -154,7 +154,7 @@ public final class FencedTransactions {
             return TestSavepoint.around(manager, dataSource, () -> fence(hold, work));
         }
         jpa.flush();
-        Supplier<T> checked = jpa.forgetReads(work, false);
+        Supplier<T> checked = jpa.detachEntities(work, false);
         try {
             return TestSavepoint.around(manager, dataSource, () -> fence(hold, checked));
         } finally {

@@ -45,7 +45,7 @@ record JpaContext(EntityManagerFactory factory, JpaDialect dialect, DataSource d
      * Detaches all entities, unless the transaction gets its own session. Returns the work, wrapped with its checks and
      * a flush.
      */
-    <T extends @Nullable Object> Supplier<T> forgetReads(Supplier<T> work, boolean getsOwnSession) {
+    <T extends @Nullable Object> Supplier<T> detachEntities(Supplier<T> work, boolean getsOwnSession) {
         List<Loaded> detached = new ArrayList<>();
         SessionImplementor session = session();
         if (session != null && !getsOwnSession) {

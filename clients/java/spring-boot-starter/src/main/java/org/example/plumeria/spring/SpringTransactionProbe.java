@@ -61,7 +61,7 @@ public final class SpringTransactionProbe implements TransactionProbe {
 
     @Override
     public void beforeCommit(Runnable action) {
-        if (!isUnlockOfIntegration()) {
+        if (!isSpringIntegrationUnlock()) {
             new Commit(action).register();
         }
     }
@@ -70,7 +70,7 @@ public final class SpringTransactionProbe implements TransactionProbe {
      * Whether Spring Integration is releasing a lock that it took for itself. Components such as its aggregator do this
      * inside the caller's transaction with any registry, and the application cannot change that.
      */
-    private static boolean isUnlockOfIntegration() {
+    private static boolean isSpringIntegrationUnlock() {
         return StackWalker.getInstance()
                 .walk(frames -> frames.map(StackWalker.StackFrame::getClassName)
                         .dropWhile(type -> !type.equals(ThreadLock.class.getName()))

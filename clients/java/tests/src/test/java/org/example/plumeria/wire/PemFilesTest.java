@@ -52,7 +52,7 @@ class PemFilesTest {
         return new PemFiles(written("crt", certificate), written("key", key), written("ca", authority));
     }
 
-    private void judge(String expected, String certificate, String key, String authority) throws IOException {
+    private void assertVerdict(String expected, String certificate, String key, String authority) throws IOException {
         if (expected.equals("valid")) {
             read(certificate, key, authority);
             return;
@@ -71,13 +71,13 @@ class PemFilesTest {
         String[] fields = row.split(" \\| ", -1);
         String expected = fields[1];
         if (fields[0].equals("key")) {
-            judge(expected, certificate, edited(key, fields[2], fields[3]), certificate);
+            assertVerdict(expected, certificate, edited(key, fields[2], fields[3]), certificate);
             return;
         }
         String edited = edited(certificate, fields[2], fields[3]);
         for (String file : List.of(certificate + edited, edited + certificate)) {
-            judge(expected, file, key, certificate);
-            judge(expected, certificate, key, file);
+            assertVerdict(expected, file, key, certificate);
+            assertVerdict(expected, certificate, key, file);
             if (expected.equals("valid")) {
                 assertEquals(2, PemFiles.certificates(new PemFiles.Part(written("both", file), null)).length);
             }

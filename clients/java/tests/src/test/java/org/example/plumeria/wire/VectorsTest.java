@@ -140,7 +140,7 @@ class VectorsTest {
     }
 
     @Test
-    void eachCallHasItsBytesAndEachAnswerItsMeaning() throws IOException {
+    void eachCallAndResponseMatchesItsTestVector() throws IOException {
         CALLS.forEach((name, call) -> assertArrayEquals(vectors.remove("call/" + name), call.frame(300), name));
         assertEquals(new Opened(7, 15000), answer("open_with"));
         assertEquals(List.of(true, false, true), List.of(answer("attach"), answer("attach/ended"), answer("close")));
@@ -254,7 +254,7 @@ class VectorsTest {
     }
 
     @Test
-    void aFrameThatEndsEarlyIsRefused() {
+    void aTruncatedFrameIsRejected() {
         vectors.forEach((name, frame) -> {
             for (int length = 4; name.startsWith("answer/") && length < frame.length; length++) {
                 byte[] cut = body(Arrays.copyOf(frame, length));
