@@ -62,9 +62,8 @@ def test_l35_a_job_is_skipped_behind_a_long_lived_holder_and_later_calls_do_not_
 def test_l35_a_job_does_not_wait_beyond_its_period(stage: Stage) -> None:
     stage.client().acquire("report")
     client, relay = behind_relay(stage)
-    client.acquire("other")
     # A period that ends before the wait begins counts as a chosen one, which gets the
-    # full wait. So the client connects first, and calls as a period starts.
+    # full wait. So the call is made as a period starts.
     time.sleep(1 - time.time() % 1)
     assert client.ask("once", "report", 1000) == ["skipped"]
     # A 1 s wait polls 8 times, and a 5 s wait polls 15 times.
