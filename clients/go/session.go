@@ -74,7 +74,7 @@ type session struct {
 	// The last error returned by a hook.
 	flushError error
 
-	// Calls keepTime.
+	// Calls runTimedWork.
 	timer *time.Timer
 	// Whether the timer is set for longer than its usual interval.
 	isResting bool

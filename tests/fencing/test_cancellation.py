@@ -142,7 +142,7 @@ def test_a_failed_section_exits_even_if_its_cancellation_is_unanswered(
     check_unanswered(store, cluster, name, command, activity, fate)
 
 
-def test_a_failed_sqlalchemy_psycopg_section_exits_even_if_its_cancellation_is_unanswered(
+def test_a_failed_sqlalchemy_section_exits_even_if_its_cancellation_is_unanswered(
     store, cluster, name
 ):
     # The driver prefers asyncpg, unless it expects PgBouncer.

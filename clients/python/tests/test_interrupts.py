@@ -10,10 +10,10 @@ from support import until
 
 import plumeria
 
-type Make = Callable[[Any, str], Any]
+type LockFactory = Callable[[Any, str], Any]
 
 MAX_HOLD_S = 0.05
-KINDS: dict[str, Make] = {
+KINDS: dict[str, LockFactory] = {
     "lock": lambda client, name: client.lock(name, max_hold=MAX_HOLD_S),
     "set": lambda client, name: client.lock_all([name], max_hold=MAX_HOLD_S),
     "permit": lambda client, name: client.semaphore(name, 2, max_hold=MAX_HOLD_S),
