@@ -11,8 +11,8 @@ type handle interface{ warnIfDropped() }
 func (g *Guard) warnIfDropped()  { runtime.AddCleanup(g, (*hold).warnIfHeld, g.hold) }
 func (p *Permit) warnIfDropped() { runtime.AddCleanup(p, (*hold).warnIfHeld, p.hold) }
 
-// trackHandle records the handle of a hold that the application must release itself. Registering a cleanup would slow down
-// every acquisition of a cached lock, so only handles that are still held at the next timer step get one.
+// trackHandle records the handle of a hold that the application must release itself. Registering a cleanup would slow
+// down every acquisition of a cached lock, so only handles that are still held at the next timer step get one.
 func (h *hold) trackHandle(own handle) {
 	if !h.isSection && h.entry != nil {
 		h.handle = own

@@ -27,7 +27,8 @@ func (o *options) limitWait(ctx context.Context) (context.Context, context.Cance
 	return context.WithTimeout(ctx, o.maxWait)
 }
 
-// annotateMaxWait adds MaxWait to the error of a wait that has timed out, which can happen even before its first request.
+// annotateMaxWait adds MaxWait to the error of a wait that has timed out, which can happen even before its first
+// request.
 func (o *options) annotateMaxWait(name string, err error) error {
 	own, isOwn := err.(*Error)
 	if !isOwn || o.maxWait == 0 || !errors.Is(err, context.DeadlineExceeded) {

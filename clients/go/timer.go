@@ -38,7 +38,8 @@ func (s *session) setTimer(rest time.Duration) {
 	s.timer.Reset(next)
 }
 
-// maxSleep returns how long the timer can sleep before anything urgent is due, unless another goroutine enters the session.
+// maxSleep returns how long the timer can sleep before anything urgent is due, unless another goroutine enters the
+// session.
 func (s *session) maxSleep() time.Duration {
 	// Timers stop while the machine sleeps, so cancelling a context soon after it wakes requires reading the clocks often.
 	if s.hasContexts || s.flushers > 0 || s.cache.hot.Len() > 0 {

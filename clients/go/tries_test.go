@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// delayResponses delays the responses to a method until resume is called. The channel is closed when the first one arrives.
+// delayResponses delays the responses to a method until resume is called. The channel is closed when the first one
+// arrives.
 func delayResponses(t *testing.T, n *network, call byte) (arrived <-chan struct{}, resume func()) {
 	first, resumed := make(chan struct{}), make(chan struct{})
 	onArrival := sync.OnceFunc(func() { close(first) })

@@ -128,8 +128,8 @@ func (w *waiter) isSetReadyToSend() bool {
 	return true
 }
 
-// abandonSetRequest abandons a lock set's request after one of its locks has lost its queue position or grant. The other locks
-// give up theirs too, and the set is requested again.
+// abandonSetRequest abandons a lock set's request after one of its locks has lost its queue position or grant. The
+// other locks give up theirs too, and the set is requested again.
 func (w *waiter) abandonSetRequest() {
 	w.number = 0
 	for _, want := range w.wants {

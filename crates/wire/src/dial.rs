@@ -248,8 +248,8 @@ async fn exchange(mut connection: Connection, hello: Hello, first_frames: Vec<u8
     }
 }
 
-/// Connects, keeping the first attempt open indefinitely and starting a new one every [`CONNECT_RETRY_INTERVAL`]. This way, a
-/// long timeout does not delay connecting to a host that comes back.
+/// Connects, keeping the first attempt open indefinitely and starting a new one every [`CONNECT_RETRY_INTERVAL`]. This
+/// way, a long timeout does not delay connecting to a host that comes back.
 async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
     let later = async {
         tokio::time::sleep(CONNECT_RETRY_INTERVAL).await;

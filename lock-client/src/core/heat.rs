@@ -1,8 +1,8 @@
 //! Decides whether a client reuses its locks often enough to cache them (C1).
 //!
 //! Only acquisitions that needed a new grant count. Such an acquisition is a *repeat* if the client recently released
-//! the same lock. The client becomes hot after [`HOT_REPEATS_MIN`] repeats within a second. On a slow cluster they may take
-//! longer, provided that their users spent half of that time waiting.
+//! the same lock. The client becomes hot after [`HOT_REPEATS_MIN`] repeats within a second. On a slow cluster they may
+//! take longer, provided that their users spent half of that time waiting.
 //!
 //! Repeats are counted across all locks, because a loop over many locks uses each of them only rarely until they are
 //! cached. `spec/hot-locks.txt` contains the traces that all three clients follow.

@@ -13,8 +13,9 @@
 //! grants that the client is not using. The outbox therefore holds only a few requests per lock.
 //!
 //! **A request that frees something does not wait behind acquires.** Requests are sent in numerical order, because the
-//! server accepts only numbers near the floor. Acquires in a backlog therefore take only multiples of [`NUMBER_SPACING`], and
-//! a later release takes the first gap that is still ahead. Under any load, acquires keep their share of the numbers.
+//! server accepts only numbers near the floor. Acquires in a backlog therefore take only multiples of
+//! [`NUMBER_SPACING`], and a later release takes the first gap that is still ahead. Under any load, acquires keep their
+//! share of the numbers.
 
 use std::collections::{BTreeMap, BTreeSet};
 

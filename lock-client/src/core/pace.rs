@@ -127,7 +127,8 @@ impl Pace {
     }
 
     /// The time without an answer before a probe: 1 ms for each of the primary's connections, and at least
-    /// [`PROBE_INTERVAL_MIN`]. The primary therefore gets at most about 1,000 probes per second, however many clients it has.
+    /// [`PROBE_INTERVAL_MIN`]. The primary therefore gets at most about 1,000 probes per second, however many clients
+    /// it has.
     pub(crate) fn probe_interval(&self) -> Duration {
         // The protocol does not carry the number of connections. The primary divides it by this rate to get the spread
         // in ms, so multiplying recovers it. For example, 6,000 connections give a spread of 1 s and a result of 6 s.

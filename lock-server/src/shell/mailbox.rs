@@ -3,7 +3,8 @@
 //! Why its size is bounded: the revoker and the retryer each make at most one call to a session at a time, and a call
 //! completes when it is fetched or [`CALL_TIMEOUT`] has passed.
 //!
-//! Here, a *call* is one batch of notices from the revoker or the retryer to one session. It is queued as a [`QueuedCall`].
+//! Here, a *call* is one batch of notices from the revoker or the retryer to one session. It is queued as a
+//! [`QueuedCall`].
 
 use std::collections::VecDeque;
 use std::fmt;

@@ -120,7 +120,8 @@ fn after_a_rollback_to_an_older_copy_tokens_rise_and_the_member_reports_the_lost
                     tokio::time::sleep(POLL).await;
                 }
             }
-            // The copy would forget a failover. It could then repeat that view and its viewstamps, which hides the loss.
+            // The copy would forget a failover. It could then repeat that view and its viewstamps, which hides the
+            // loss.
             if cluster.status(1).await.and_then(|status| status.view).is_some_and(|view| view.id == 1) {
                 break (cluster, saved, lost);
             }

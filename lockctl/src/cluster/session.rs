@@ -34,7 +34,7 @@ pub(crate) async fn connect_with(
     explain_failure(connected, NO_SESSION, common).await
 }
 
-/// Why one attempt at a request failed. A lock that is in use is `Failed`, with the exit status `NOT_HAD`.
+/// Why one attempt at a request failed. A lock that is in use is `Failed`, with the exit status `NOT_ACQUIRED`.
 pub(super) type NotAcquired = AttemptError<Failure>;
 
 /// The successive sessions of one request.

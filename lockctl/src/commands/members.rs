@@ -242,8 +242,8 @@ fn why_not_removable(id: u64, earlier: &[u64], cluster: &Cluster) -> Option<Stri
         return Some("witnesses would no longer be a minority; remove a witness first".into());
     }
 
-    // An outage is no reason to reject the removal, because `make` waits for a primary. Other members may be in sync by
-    // then, so the last check is left to that primary.
+    // An outage is no reason to reject the removal, because `apply_change` waits for a primary. Other members may be in
+    // sync by then, so the last check is left to that primary.
     if !cluster.verdict().serves {
         return None;
     }

@@ -138,7 +138,8 @@ fn forward_requests(source: &SignalSource, requests: &mpsc::Sender<Request>) {
         // `None` stands for a signal that has no effect.
         let Some((signal, sender)) = received else { continue };
 
-        // A process can send one request as two signals (see `DUPLICATE_SIGNAL_WINDOW`), but each Ctrl-C is a separate request.
+        // A process can send one request as two signals (see `DUPLICATE_SIGNAL_WINDOW`), but each Ctrl-C is a separate
+        // request.
         if matches!(signal, Signal::TERM | Signal::INT) && sender != Sender::Kernel {
             if let Some((last_signal, last_sender, received_at)) = last
                 && (last_signal, last_sender) == (signal, sender)

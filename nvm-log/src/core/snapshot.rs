@@ -243,8 +243,8 @@ impl<M: Medium> Store<M> {
     /// holds the `control` blob, if given, and drops the log unless `keep_suffix` is set and the log reaches the
     /// snapshot's op.
     fn switch_snapshot(&mut self, keep_suffix: bool, control: Option<&[u8]>) -> Result<(), Error> {
-        // Both checks fail if the store has stopped after an I/O error. `check_undamaged` also fails if the log has lost
-        // ops, because such a log accepts only a snapshot that replaces it.
+        // Both checks fail if the store has stopped after an I/O error. `check_undamaged` also fails if the log has
+        // lost ops, because such a log accepts only a snapshot that replaces it.
         if keep_suffix {
             self.check_undamaged()?
         } else {

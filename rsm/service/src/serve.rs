@@ -77,8 +77,8 @@ impl Program {
         daemon::http::raise_file_limit();
         warn_if_public(&settings.node.data_dir);
 
-        // Only this user may read the store. Clients running as other users may need the Unix socket, so `set_socket_permissions`
-        // sets its permissions from the original umask.
+        // Only this user may read the store. Clients running as other users may need the Unix socket, so
+        // `set_socket_permissions` sets its permissions from the original umask.
         let umask = make_new_files_private();
         let member = tokio::select! {
             started = start_with_retries(&manager, obstacle, start) => match started {

@@ -322,8 +322,8 @@ impl<'a> Scene<'a> {
 
     async fn rolling_restart(&mut self) -> Checked<Vec<Undo>> {
         for id in self.cluster.live() {
-            // A member cannot hand over until it is active, so skip any member that is not active within `RESTART_WAIT_MAX`,
-            // for example because it is isolated.
+            // A member cannot hand over until it is active, so skip any member that is not active within
+            // `RESTART_WAIT_MAX`, for example because it is isolated.
             let is_member = self.cluster.listed().contains(&id) && !self.stopped.contains(&id);
             if !is_member || !self.is_back(id).await || !self.wait_until_safe_to_stop().await {
                 continue;

@@ -9,8 +9,8 @@
 //! In `epoch-ss` mode, a removed member loses its log when its process exits, so a removal counts as losing a store.
 //!
 //! Unless its disk is full, a member may exit on its own only if its last log line says that a view does not list its
-//! store ([`farewell`]), and a change to this member was requested. The current list is read from the members, because
-//! a change can take effect even if its request was never answered.
+//! store ([`removal_view_in_log`]), and a change to this member was requested. The current list is read from the
+//! members, because a change can take effect even if its request was never answered.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

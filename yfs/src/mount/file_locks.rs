@@ -210,8 +210,8 @@ impl Session {
 
         loop {
             let attempt = Instant::now();
-            // A lock or a wait appends a record to the mount's log. `wait_for_record_room` waits for room there, and succeeds
-            // even if lost changes have made the mount read-only.
+            // A lock or a wait appends a record to the mount's log. `wait_for_record_room` waits for room there, and
+            // succeeds even if lost changes have made the mount read-only.
             self.log.wait_for_record_room().await?;
             // A handle or owner that lost a lock in an earlier session cannot take any more.
             self.handles.check_locks(range.handle, Some(range.owner))?;

@@ -5,8 +5,8 @@
 //! locked file open on the old mount; see `losses.rs` for `flock`, and `handles.rs` for `fcntl`.
 //!
 //! The kernel does not list a FUSE file system's locks, and the store cannot look them up by mount, so each mount keeps
-//! a *lock list* in [`LOCK_LISTS_DIR`], and holds a lock on that list while it runs. A list describes running processes, so it
-//! need not survive a reboot. A mount can only find holders in its own PID namespace.
+//! a *lock list* in [`LOCK_LISTS_DIR`], and holds a lock on that list while it runs. A list describes running
+//! processes, so it need not survive a reboot. A mount can only find holders in its own PID namespace.
 
 use std::collections::HashMap;
 use std::fs::{self, DirBuilder, File};

@@ -132,7 +132,8 @@ func Close(session uint64) Call[struct{}] {
 	return Call[struct{}]{method: methodClose, encode: func(e *encoder) { e.uint(session) }}
 }
 
-// expectOneElement reads the length of a list that must have exactly one element, because the client asked about one session.
+// expectOneElement reads the length of a list that must have exactly one element, because the client asked about one
+// session.
 func (d *decoder) expectOneElement() {
 	if n := d.length(); n != 1 {
 		d.fail("a request for one session got %d responses", n)

@@ -107,8 +107,8 @@ impl Sessions {
                     after_losses(&session.client, warn_of_stale_section, acquire).await?
                 } else {
                     // A nested critical section or a manual guard may be inside a stale critical section. The session
-                    // normally keeps the lock for that section, so a plain acquire could wait forever. `passing` lifts
-                    // that rule for the duration of the acquire.
+                    // normally keeps the lock for that section, so a plain acquire could wait forever.
+                    // `bypass_stale_sections` lifts that rule for the duration of the acquire.
                     self.bypass_stale_sections(&session, &request.locks, acquire).await?
                 }
             };

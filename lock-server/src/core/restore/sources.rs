@@ -388,7 +388,7 @@ fn take_states(sources: &mut [Source]) -> Result<Candidates, String> {
     for source in sources.iter_mut().filter(|source| source.cluster == cluster) {
         loose_entries.append(&mut source.loose_entries);
     }
-    // `follow` makes only one pass, so each entry must come after its predecessor, which may be from another log.
+    // `replay` makes only one pass, so each entry must come after its predecessor, which may be from another log.
     loose_entries.sort_by_key(|entry| entry.viewstamp);
 
     for (index, source) in sources.iter_mut().enumerate() {

@@ -78,8 +78,8 @@ impl Service {
                 edge.bind(session, names.clone());
             }
             // The retryer resends grants on this connection, and the revoker resends the other notices. If a full queue
-            // drops the event, `give` makes the revoker rederive all revokes. The retryer only needs `nudge`, which
-            // ignores the loss, because the client also checks for its grants itself (L11).
+            // drops the event, `send` makes the revoker rederive all revokes. The retryer only needs
+            // `send_best_effort`, which ignores the loss, because the client also checks for its grants itself (L11).
             edge.retryer.send_best_effort(RetryerEvent::Connected(session));
             if has_notices {
                 edge.revoker.send(RevokerEvent::Connected(session));

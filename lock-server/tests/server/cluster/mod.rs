@@ -149,7 +149,8 @@ impl Client {
         client
     }
 
-    /// Attaches the session on a new connection, and fetches its notices from there. Returns whether the session exists.
+    /// Attaches the session on a new connection, and fetches its notices from there. Returns whether the session
+    /// exists.
     pub(crate) async fn attach(&self, endpoint: &Endpoint) -> Result<bool, Refusal> {
         let service = dial(endpoint).await.expect("it listens");
         let proof = SessionProof { session: self.session, nonce: self.nonce };

@@ -6,8 +6,8 @@
 //!   request is waiting for a lock, because the open connection shows that the caller is alive.
 //! - **Repeating a request gives the same result.** A session that asks for a lock that it already holds gets the same
 //!   lock, and one that asks again while it is waiting joins its earlier request.
-//! - **A place in the queue outlives the request by [`QUEUE_PLACE_TTL`].** A lock that is granted during this time is kept
-//!   for the session, and released if the session does not ask again.
+//! - **A place in the queue outlives the request by [`QUEUE_PLACE_TTL`].** A lock that is granted during this time is
+//!   kept for the session, and released if the session does not ask again.
 //! - **A lost lock is reported until the caller confirms the loss**, either by releasing the lock or by asking for it
 //!   again after a response has reported the loss. Its guard is kept until then, because the caller may still be using
 //!   the lock. If an operator forced the release and the caller never confirms the loss, the client library confirms it

@@ -212,7 +212,7 @@ impl Cluster {
         self.reports.iter().filter_map(|(address, report)| Some((report.as_ref().ok()?.id, address.clone()))).collect()
     }
 
-    /// Like `answered`, but without the processes that the latest view does not list.
+    /// Like `responding_members`, but without the processes that the latest view does not list.
     pub(crate) fn responding_members_in_view(&self) -> BTreeMap<u64, &str> {
         let Some(view) = newest_view(&self.reports) else { return BTreeMap::new() };
         let answer_of = |member: &ViewMember| {

@@ -2,8 +2,8 @@
 //! operator's consent.
 //!
 //! Empty members cannot tell their first start from a restart after all disks were lost. **So unless it has
-//! `auto-init`, a member helps to create a cluster only for [`CONSENT_DURATION`] after an operator asks it to.** A new cluster
-//! needs all members (S10), so a failed attempt has no later effect.
+//! `auto-init`, a member helps to create a cluster only for [`CONSENT_DURATION`] after an operator asks it to.** A new
+//! cluster needs all members (S10), so a failed attempt has no later effect.
 
 use std::time::{Duration, Instant};
 

@@ -3,8 +3,8 @@
 //! On a busy host, a process can stall for longer than [`Timing::suspect`]. Electing a new primary does not help,
 //! because it pauses too, and every failover makes all clients reconnect. Invariants:
 //!
-//! - **Two pauses within [`PAUSE_MEMORY`] raise the election timeout to cover the shorter one**, until [`PAUSE_MEMORY`] after the
-//!   later one, so a single pause does not slow down a later failover. The timeout is never shorter than
+//! - **Two pauses within [`PAUSE_MEMORY`] raise the election timeout to cover the shorter one**, until [`PAUSE_MEMORY`]
+//!   after the later one, so a single pause does not slow down a later failover. The timeout is never shorter than
 //!   [`Timing::suspect`], and pauses raise it to at most [`ELECTION_TIMEOUT_MAX`].
 //! - **It also covers a pause that has ended within [`Timing::suspect`]**, so that a member that wakes up can hear the
 //!   others before it suspects them.

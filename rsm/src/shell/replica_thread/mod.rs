@@ -101,7 +101,8 @@ pub(super) struct ThreadState {
     /// The last record that the replica knows to be durable.
     durable: RecordNumber,
     next_tick: Micros,
-    /// When [`BATCH_DELAY_MAX`] expires for the last entry that this member formed. Cleared once a round has run after that.
+    /// When [`BATCH_DELAY_MAX`] expires for the last entry that this member formed. Cleared once a round has run after
+    /// that.
     gathers_until: Option<Micros>,
     status_at: Micros,
     /// The last decided view that is known.

@@ -61,7 +61,8 @@ func fixedRateThroughput(connect connector, rate, duration float64) float64 {
 	return float64(admitted.count.Load()) / duration
 }
 
-// closedLoopThroughput returns the admissions per second with a fixed number of visitors, each replaced only when it has finished.
+// closedLoopThroughput returns the admissions per second with a fixed number of visitors, each replaced only when it
+// has finished.
 func closedLoopThroughput(connect connector, visitors int, duration float64) float64 {
 	admitted := admissions{end: time.Now().Add(seconds(duration))}
 	var running sync.WaitGroup
