@@ -291,7 +291,7 @@ impl Error {
     }
 
     /// Changes the kind if the cause is a limit. Members report most limits only in the text of a generic rejection.
-    fn as_limit_if(self, is_limit: bool) -> Self {
+    fn into_limit_if(self, is_limit: bool) -> Self {
         if !is_limit {
             return self;
         }
@@ -328,7 +328,7 @@ impl From<ConnectError> for Error {
         };
         let is_data_lost = matches!(&error, ConnectError::NoPrimary { tried, .. } if tried.iter().any(|it| it.cause == Cause::DataLost));
         let is_outage = error.is_outage();
-        let error = Error::new(kind, error).as_limit_if(is_limit);
+        let error = Error::new(kind, error).into_limit_if(is_limit);
         let error = Error { may_pass: is_outage && error.kind == ErrorKind::Unavailable, is_data_lost, ..error };
         if error.may_pass { error.with_connect_remedy() } else { error }
     }
@@ -363,7 +363,7 @@ impl From<QueryError> for Error {
             }
             _ => false,
         };
-        Error::new(kind, error).as_limit_if(is_limit)
+        Error::new(kind, error).into_limit_if(is_limit)
     }
 }
 

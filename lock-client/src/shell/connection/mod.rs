@@ -75,7 +75,7 @@ impl Connection {
             Some(event) = self.calls.next() => event,
             event = line => return event,
             (socket, happened) = poll_fn(|context| self.spares.poll(context, warns)) => {
-                return self.to_pool_event(socket, happened);
+                return self.translate_event(socket, happened);
             }
         };
         if let ClerkEvent::Members(Some(view)) = &event {
@@ -85,7 +85,7 @@ impl Connection {
     }
 
     /// Converts something that happened to a dial or a spare connection into an event.
-    fn to_pool_event(&mut self, socket: SocketId, happened: SocketEvent<ClerkEvent>) -> ClerkEvent {
+    fn translate_event(&mut self, socket: SocketId, happened: SocketEvent<ClerkEvent>) -> ClerkEvent {
         let cluster = self.spares.get(socket).map_or(self.cluster_id, |connected| connected.cluster);
         match happened {
             // A dial accepts another cluster only if that one has replaced the client's (C4).
