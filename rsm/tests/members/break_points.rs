@@ -31,7 +31,7 @@ fn the_process_that_dies() {
     run(async {
         let endpoints = match std::env::var(ENDPOINTS) {
             Ok(list) => list.split(',').map(|text| text.parse().expect("an address")).collect(),
-            Err(_) => crate::cluster::free_endpoints(3).await,
+            Err(_) => crate::cluster::free_endpoints(3),
         };
         let mut cluster = Cluster::stopped(&dir, endpoints);
         cluster.start_all().await;
@@ -53,7 +53,7 @@ fn the_process_that_dies() {
 fn check_crash_loses_nothing(point: BreakPoint) {
     let dir = tempfile::tempdir().expect("a directory");
     run(async {
-        let endpoints = crate::cluster::free_endpoints(3).await;
+        let endpoints = crate::cluster::free_endpoints(3);
         let end = die_at(point, dir.path(), &endpoints);
         assert_eq!(end.signal(), Some(SIGABRT), "{end}");
         let mut cluster = Cluster::stopped(dir.path(), endpoints);

@@ -4,13 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use rsm::{
     Application, Backend, Durability, Handle, Kind, MemberId, Node, NodeSettings, Rejection, StateMachine, Status,
 };
-use tokio::net::TcpStream;
 use tokio::task::{JoinHandle, JoinSet};
 use wire::{Endpoint, Listener};
 
@@ -91,24 +89,15 @@ pub(crate) struct Cluster {
     pub(crate) members: BTreeMap<u64, Member>,
 }
 
-/// Addresses with free ports. The ports are below the ephemeral range, so they stay free. This function only connects
-/// to them, because a listener could be inherited by a process that another test starts.
-pub(crate) async fn free_endpoints(count: u64) -> Vec<Endpoint> {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let start = u16::try_from(std::process::id() * 61 % 20_000).expect("below 20,000");
-    let mut free = Vec::new();
-    while free.len() < count as usize {
-        let port = 10_000 + (start + NEXT.fetch_add(1, Ordering::Relaxed)) % 20_000;
-        if TcpStream::connect(("127.0.0.1", port)).await.is_err() {
-            free.push(format!("127.0.0.1:{port}").parse().expect("an address"));
-        }
-    }
-    free
+/// Addresses with ports that no other test process gets.
+pub(crate) fn free_endpoints(count: u64) -> Vec<Endpoint> {
+    let ports = test_cluster::address::free_ports(count as usize);
+    ports.into_iter().map(|port| format!("127.0.0.1:{port}").parse().expect("an address")).collect()
 }
 
 impl Cluster {
     pub(crate) async fn start(dir: &Path, count: u64) -> Cluster {
-        let mut cluster = Cluster::stopped(dir, free_endpoints(count).await);
+        let mut cluster = Cluster::stopped(dir, free_endpoints(count));
         cluster.start_all().await;
         cluster
     }

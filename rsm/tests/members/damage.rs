@@ -106,7 +106,7 @@ impl Stage {
     /// `snapshot_every_bytes` of log.
     async fn with(words: usize, snapshot_every_bytes: usize) -> Stage {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut cluster = Cluster::stopped(dir.path(), free_endpoints(3).await);
+        let mut cluster = Cluster::stopped(dir.path(), free_endpoints(3));
         cluster.snapshot_every_bytes = snapshot_every_bytes;
         cluster.start_all().await;
         Stage { cluster, dir }.after_executing(words).await

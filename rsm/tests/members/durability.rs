@@ -26,7 +26,7 @@ impl Stage {
             _ => tempfile::tempdir(),
         };
         let memory = memory.expect("a directory");
-        let mut cluster = Cluster::stopped(dir.path(), free_endpoints(3).await);
+        let mut cluster = Cluster::stopped(dir.path(), free_endpoints(3));
         cluster.durability = mode;
         cluster.memory_dir = memory.path().to_owned();
         cluster.start_all().await;

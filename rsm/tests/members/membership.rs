@@ -29,7 +29,7 @@ fn members_are_added_and_removed() {
     run(async {
         let mut cluster = Cluster::start(dir.path(), 3).await;
         cluster.remember("one").await;
-        let at = free_endpoints(1).await.remove(0);
+        let at = free_endpoints(1).remove(0);
         let address = at.to_string();
         cluster.endpoints.push(at);
         cluster.kinds.push(Kind::Replica);
@@ -64,7 +64,7 @@ fn a_replaced_member_may_have_another_address() {
         cluster.kill(lost).await;
         // One of the killed member's threads may still be writing a file, which would make removing the directory fail.
         std::fs::rename(dir.path().join(lost.to_string()), dir.path().join("lost")).expect("moved away");
-        let at = free_endpoints(1).await.remove(0);
+        let at = free_endpoints(1).remove(0);
         let address = at.to_string();
         cluster.endpoints[lost as usize - 1] = at;
         request_change(&cluster, &Change::Replace { member: MemberId(lost), address }).await;
@@ -80,7 +80,7 @@ fn a_replaced_member_may_have_another_address() {
 fn a_witness_votes_in_place_of_a_replica() {
     let dir = tempfile::tempdir().expect("a directory");
     run(async {
-        let mut cluster = Cluster::stopped(dir.path(), free_endpoints(3).await);
+        let mut cluster = Cluster::stopped(dir.path(), free_endpoints(3));
         cluster.kinds[2] = Kind::Witness;
         cluster.start_all().await;
         cluster.remember("one").await;

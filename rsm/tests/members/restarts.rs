@@ -17,7 +17,7 @@ const COVERED: usize = 40;
 
 /// Three members that take a snapshot only when a test asks for it.
 async fn cluster(dir: &tempfile::TempDir, durability: Durability) -> Cluster {
-    let mut cluster = Cluster::stopped(dir.path(), free_endpoints(3).await);
+    let mut cluster = Cluster::stopped(dir.path(), free_endpoints(3));
     cluster.durability = durability;
     cluster.memory_dir = dir.path().join("memory");
     cluster.start_all().await;

@@ -28,7 +28,7 @@ impl Stage {
         }
         let dir = tempfile::tempdir().expect("a directory");
         let memory = tempfile::tempdir_in(shared).expect("a directory");
-        let mut cluster = Cluster::stopped(dir.path(), free_endpoints(count).await);
+        let mut cluster = Cluster::stopped(dir.path(), free_endpoints(count));
         cluster.durability = Durability::Ring;
         cluster.memory_dir = memory.path().to_owned();
         cluster.log_bytes = log_bytes;

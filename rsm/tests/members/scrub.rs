@@ -26,7 +26,7 @@ impl Stage {
             test_size::skip("it needs root, loop devices and e2fsprogs");
             return None;
         };
-        let mut cluster = Cluster::stopped(&disk.root(), free_endpoints(1).await);
+        let mut cluster = Cluster::stopped(&disk.root(), free_endpoints(1));
         cluster.durability = durability;
         cluster.snapshot_every_bytes = snapshot_every_bytes;
         cluster.start_all().await;

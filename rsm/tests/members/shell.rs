@@ -266,7 +266,7 @@ fn incompatible_settings_are_rejected_before_anything_is_written() {
 fn shared_memory_survives_process_exit() {
     let dir = tempfile::tempdir_in("/dev/shm").expect("a directory in memory");
     run(async {
-        let mut cluster = Cluster::stopped(dir.path(), crate::cluster::free_endpoints(3).await);
+        let mut cluster = Cluster::stopped(dir.path(), crate::cluster::free_endpoints(3));
         cluster.backend = Backend::Shm;
         cluster.start_all().await;
         for count in 1..=50 {
@@ -287,7 +287,7 @@ fn shared_memory_survives_process_exit() {
 fn a_member_reports_statistics() {
     let dir = tempfile::tempdir().expect("a directory");
     run(async {
-        let mut cluster = Cluster::stopped(dir.path(), crate::cluster::free_endpoints(1).await);
+        let mut cluster = Cluster::stopped(dir.path(), crate::cluster::free_endpoints(1));
         cluster.snapshot_every_bytes = 64 << 10;
         cluster.start_all().await;
         let began = Instant::now();
