@@ -6,6 +6,7 @@ The disk handles one request at a time, has no seek time, and keeps its data in 
 import os
 import stat
 import sys
+import tempfile
 import time
 
 from mfusepy import FUSE  # type: ignore[import-not-found]
@@ -22,7 +23,8 @@ class Image:
     use_ns = True
 
     def __init__(self) -> None:
-        self.data = os.memfd_create("image")
+        self.data, path = tempfile.mkstemp(dir="/dev/shm")
+        os.unlink(path)
         os.ftruncate(self.data, SIZE)
         self.free_at = 0.0
 
