@@ -13,6 +13,7 @@ import static org.junit.jupiter.api.Assertions.assertTrue;
 import java.io.DataInputStream;
 import java.io.IOException;
 import java.net.Socket;
+import java.net.SocketException;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.HexFormat;
@@ -129,7 +130,12 @@ class PoolTest {
             calls.readNBytes(calls.readInt());
         }
         assertEquals(-1, dialling.getInputStream().read());
-        assertEquals(-1, asked.getInputStream().read());
+        try {
+            assertEquals(-1, asked.getInputStream().read());
+        } catch (SocketException e) {
+            // If the client had not read the welcome yet, TCP ends the connection with a reset.
+            assertEquals("Connection reset", e.getMessage());
+        }
     }
 
     @Test
