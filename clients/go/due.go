@@ -24,6 +24,8 @@ const (
 // looks polls a job's latest run on behalf of one call.
 type looks struct {
 	period Period
+	// Whether the period was already over when the call began, which means that it was chosen on purpose.
+	isBackfill bool
 	// Cancelled by the job's caller to stop all looks.
 	ctx context.Context
 	// Receives the result of the first look by the call's latest waiter. Nil if the call has not had to wait.
@@ -60,13 +62,13 @@ func (l *looks) begin(w *waiter) {
 }
 
 // holderWait returns how long a job waits for the lock's holder. It stops waiting when the period ends, because a later
-// run could block the next period's run. If the period is already over, the caller chose it deliberately, and the next
-// period is unknown.
+// run could block the next period's run. A backfill has no known successor.
 func (l *looks) holderWait(s *session) time.Duration {
-	if left := l.period.End.Sub(time.Unix(0, int64(s.now.wall))); left > 0 {
-		return min(max(left, tryWait), jobWait)
+	if l.isBackfill {
+		return jobWait
 	}
-	return jobWait
+	left := l.period.End.Sub(time.Unix(0, int64(s.now.wall)))
+	return min(max(left, tryWait), jobWait)
 }
 
 // awaitSkip returns an error once waiting for the lock is pointless, or nil if the wait ends first.

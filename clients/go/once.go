@@ -169,7 +169,7 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 	}
 	looking, stopLooking := context.WithCancel(c.context)
 	defer stopLooking()
-	o.looks = &looks{period: job.Period, ctx: looking}
+	o.looks = &looks{period: job.Period, isBackfill: o.periodLeft <= 0, ctx: looking}
 	guard, err := c.acquireOne(ctx, job.Name, []Option{NeverCache}, o)
 	if errors.Is(err, ErrInUse) && !errors.Is(err, context.DeadlineExceeded) {
 		if skip, isOwn := errors.AsType[*Error](err); isOwn {

@@ -62,11 +62,25 @@ def test_l35_a_job_is_skipped_behind_a_long_lived_holder_and_later_calls_do_not_
 def test_l35_a_job_does_not_wait_beyond_its_period(stage: Stage) -> None:
     stage.client().acquire("report")
     client, relay = behind_relay(stage)
-    # A period that ends before the wait begins counts as a chosen one, which gets the
-    # full wait. So the call is made as a period starts.
+    # Begin as a period starts, so that the call has most of it left.
     time.sleep(1 - time.time() % 1)
     assert client.ask("once", "report", 1000) == ["skipped"]
     # A 1 s wait polls 8 times, and a 5 s wait polls 15 times.
+    assert relay.answers[BEGIN_RUN] < 12
+
+
+def test_l35_a_job_whose_period_ends_while_the_client_connects_does_not_wait(
+    stage: Stage,
+) -> None:
+    stage.client().acquire("report")
+    relay = stage.relay()
+    relay.stalls_calls = True
+    client = stage.client(endpoints=relay.address)
+    job = client.send("once", "report", 1000)
+    wait_until("the client's dial", lambda: relay.open_at_accept)
+    time.sleep(1.5)
+    relay.stalls_calls = False
+    client.expect(job, "skipped")
     assert relay.answers[BEGIN_RUN] < 12
 
 

@@ -15,6 +15,7 @@ use futures::future::{Either, join, select};
 use lock_protocol::{Holder, Job, Mark, Mode, Period, RunOutcome};
 
 use crate::api::client::LockClient;
+use crate::api::once::RunRequest;
 use crate::error::{AcquireError, QueryError};
 use crate::shell::locks::acquire::Acquire;
 use crate::shell::locks::guard::LockGuard;
@@ -59,11 +60,11 @@ impl LockClient {
     ///
     /// # Errors
     /// See [`AcquireError`].
-    pub async fn acquire_if_due(&self, name: &str, period: Period, wait: Duration) -> Result<Due, AcquireError> {
+    pub async fn acquire_if_due(&self, name: &str, request: &RunRequest, wait: Duration) -> Result<Due, AcquireError> {
         let wanted = self.wanted(name)?;
         // If the period is already done, no job runs, so another caller must not take the guard for an active run.
         let unused = Unused::new(wanted.local());
-        let caller = Caller { client: self, lock: self.request(wanted.local(), Mode::Exclusive), name, period, wait };
+        let caller = Caller { client: self, lock: self.request(wanted.local(), Mode::Exclusive), name, request, wait };
         self.shared().confine(AcquireError::SessionLost, caller.acquire_or_skip(unused)).await
     }
 }
@@ -73,16 +74,16 @@ struct Caller<'a> {
     client: &'a LockClient,
     lock: Acquire<'a>,
     name: &'a str,
-    period: Period,
+    request: &'a RunRequest,
     wait: Duration,
 }
 
 impl Caller<'_> {
     async fn acquire_or_skip(&self, unused: Unused) -> Result<Due, AcquireError> {
-        let first_look = Box::pin(self.look_up_job()).shared();
+        let first_lookup = Box::pin(self.look_up_job()).shared();
         let acquired = {
             // The lookup is polled first, so that its commit does not queue behind the acquire's.
-            let skip = pin!(self.until_skipped(first_look.clone()));
+            let skip = pin!(self.until_skipped(first_lookup.clone()));
             let acquire = pin!(self.lock.attempt_for_job(self.wait.max(self.holder_wait())));
             match select(skip, acquire).await {
                 Either::Left((skip, _)) => return Ok(skip),
@@ -97,7 +98,7 @@ impl Caller<'_> {
             let done = latest.as_ref().ok().and_then(|latest| self.finished_run(latest.as_ref()));
             return Ok(done.map_or(Due::Busy { latest, holder }, Due::Done));
         };
-        let latest = first_look.await;
+        let latest = first_lookup.await;
         Ok(match self.finished_run(latest.as_ref()) {
             Some(mark) => Due::Done(mark),
             None => Due::Maybe { guard, unused, latest },
@@ -105,9 +106,9 @@ impl Caller<'_> {
     }
 
     /// Resolves once the lookups show that waiting for the lock is pointless.
-    async fn until_skipped(&self, first_look: impl Future<Output = Option<Job>>) -> Due {
+    async fn until_skipped(&self, first_lookup: impl Future<Output = Option<Job>>) -> Due {
         let began = Instant::now();
-        let mut latest = first_look.await;
+        let mut latest = first_lookup.await;
         let mut pause = LOOKUP_PAUSE_MIN;
         loop {
             if let Some(mark) = self.finished_run(latest.as_ref()) {
@@ -133,11 +134,12 @@ impl Caller<'_> {
         }
     }
 
-    /// A call that waited beyond its period could prevent the next period's run. A period that is already over was
-    /// chosen on purpose, and has no known successor.
+    /// A call that waited beyond its period could prevent the next period's run. A backfill has no known successor.
     fn holder_wait(&self) -> Duration {
-        let end = UNIX_EPOCH + Duration::from_millis(self.period.until_ms());
-        end.duration_since(SystemTime::now()).map_or(JOB_WAIT, |left| left.clamp(TRY_WAIT, JOB_WAIT))
+        if self.request.is_backfill {
+            return JOB_WAIT;
+        }
+        time_left_in(self.request.period).clamp(TRY_WAIT, JOB_WAIT)
     }
 
     /// Errors are ignored, because the acquire reports them too.
@@ -152,8 +154,14 @@ impl Caller<'_> {
     /// Only the cluster may judge a mark for any other period, because the job's schedule may have changed.
     fn finished_run(&self, latest: Option<&Job>) -> Option<Mark> {
         let job = latest.filter(|job| job.is_marked && job.outcome != RunOutcome::Running)?;
-        (job.run.period == self.period).then(|| job.run.clone())
+        (job.run.period == self.request.period).then(|| job.run.clone())
     }
+}
+
+/// Returns the time until the period ends, or zero if it is over.
+pub(crate) fn time_left_in(period: Period) -> Duration {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Duration::from_millis(period.until_ms()).saturating_sub(now)
 }
 
 /// Describes a running job as the holder of its lock, which saves committing a query.

@@ -9,7 +9,7 @@ use lock_protocol::{
 };
 
 use crate::api::client::LockClient;
-use crate::api::due::Due;
+use crate::api::due::{Due, time_left_in};
 use crate::api::releasing::Releasing;
 use crate::error::{AcquireError, QueryError};
 use crate::shell::connection::dial::context;
@@ -41,12 +41,15 @@ pub struct RunRequest {
     pub schedule: Option<Schedule>,
     reports_end: bool,
     grace: Duration,
+    /// Whether the period was already over when the request was created, which means that it was chosen on purpose.
+    pub(crate) is_backfill: bool,
 }
 
 impl RunRequest {
     /// Creates the request that [`LockClient::run_once`] would send.
     pub fn new(period: Period, retry: Retry) -> Self {
-        RunRequest { period, retry, schedule: None, reports_end: false, grace: Duration::ZERO }
+        let is_backfill = time_left_in(period).is_zero();
+        RunRequest { period, retry, schedule: None, reports_end: false, grace: Duration::ZERO, is_backfill }
     }
 
     /// Lets the cluster report the job as overdue, and keep its mark until an operator deletes it.
@@ -149,7 +152,7 @@ impl LockClient {
     pub async fn run_once_with(&self, name: impl AsRef<str>, request: RunRequest) -> Result<Once, OnceError> {
         let name = name.as_ref();
         loop {
-            let (mut guard, _unused) = match self.acquire_if_due(name, request.period, Duration::ZERO).await? {
+            let (mut guard, _unused) = match self.acquire_if_due(name, &request, Duration::ZERO).await? {
                 Due::Maybe { guard, unused, .. } => (guard, unused),
                 Due::Done(mark) => return Ok(Once::Done(mark)),
                 Due::Busy { holder, .. } => return Ok(Once::Active(holder)),
@@ -251,7 +254,7 @@ impl LockGuard {
     /// # Errors
     /// See [`OnceError`].
     pub async fn begin_run(mut self, request: &RunRequest) -> Result<Result<Run, Mark>, OnceError> {
-        let RunRequest { period, retry, schedule, reports_end, grace } = request.clone();
+        let RunRequest { period, retry, schedule, reports_end, grace, .. } = request.clone();
         self.set_outage_grace(grace);
         let shared = self.exclusive_session()?;
         let started = SystemTime::now();

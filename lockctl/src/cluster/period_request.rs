@@ -147,7 +147,7 @@ async fn begin_in(
     waiting: &Waiting<'_>,
 ) -> Result<Result<(Run, Option<Mark>, Unused), Skip>, NotAcquired> {
     borrow(client, request).await?;
-    let (mut guard, unused, latest) = match acquire_if_due(client, once.period, request, waiting).await? {
+    let (mut guard, unused, latest) = match acquire_if_due(client, once, request, waiting).await? {
         Due::Maybe { guard, unused, latest } => (guard, unused, latest),
         Due::Done(mark) => return Ok(Err(Skip::Done { mark, is_active: false })),
         Due::Busy { latest, holder } => return Ok(Err(Skip::for_lock_in_use(latest?, holder, once.period))),
@@ -171,7 +171,7 @@ async fn begin_in(
 
 async fn acquire_if_due(
     client: &LockClient,
-    period: Period,
+    once: &RunRequest,
     request: &LockRequest<'_>,
     waiting: &Waiting<'_>,
 ) -> Result<Due, NotAcquired> {
@@ -180,7 +180,7 @@ async fn acquire_if_due(
         Wait::Unlimited | Wait::Try => Duration::ZERO,
     };
     let due = tokio::select! {
-        due = client.acquire_if_due(request.names[0].as_str(), period, wait) => due,
+        due = client.acquire_if_due(request.names[0].as_str(), once, wait) => due,
         failure = waiting.report_until(client, Wait::Unlimited), if !wait.is_zero() => return Err(failure),
     };
     due.map_err(|error| match error {

@@ -79,11 +79,14 @@ impl Sessions {
 
     /// [`Sessions::run_once`] without reporting to the listener.
     async fn decide(&self, job: &Job, purpose: Purpose, is_regular: bool, grace: Duration) -> Result<Turn, Error> {
+        let retry = if job.retry { Retry::AfterFailure } else { Retry::Never };
+        // This comes before any wait, so that a period that ends meanwhile is not taken for a backfill.
+        let request = RunRequest::new(job.period, retry).reporting_end().with_outage_grace(grace);
         if is_regular {
             self.wait_for_period(job.period).await.map_err(|error| error.about(&job.name))?;
         }
         let limits = WaitLimits::new(Wait::Try, outage_wait_max(job, is_regular, grace));
-        let attempt = |session| self.request_run(session, job, purpose, grace);
+        let attempt = |session| self.request_run(session, job, purpose, request.clone());
         let (session, answer) = self.call_within(limits, attempt).await.map_err(|error| error.about(&job.name))?;
 
         match answer {
@@ -125,7 +128,7 @@ impl Sessions {
         session: Arc<Session>,
         job: &Job,
         purpose: Purpose,
-        grace: Duration,
+        request: RunRequest,
     ) -> Result<(Arc<Session>, Result<Once, OnceError>), Error> {
         let lock = [(job.name.clone(), Mode::Exclusive)];
         let may_pass = purpose.bypasses_stale_sections();
@@ -139,8 +142,6 @@ impl Sessions {
             }
         }
 
-        let retry = if job.retry { Retry::AfterFailure } else { Retry::Never };
-        let request = RunRequest::new(job.period, retry).reporting_end().with_outage_grace(grace);
         let call = Box::pin(session.client_for_cache_option(Some(false)).run_once_with(job.name.as_str(), request));
         // During the call, the session does not keep these locks for their stale critical sections.
         let passed_locks: &[_] = if may_pass { &lock } else { &[] };

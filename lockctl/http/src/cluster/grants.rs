@@ -255,7 +255,7 @@ async fn run(client: &LockClient, name: &str, period: Period, retry: bool, calle
     }
     let request = RunRequest::new(period, if retry { Retry::AfterFailure } else { Retry::Never });
     let acquire = || async {
-        let due = client.acquire_if_due(name, period, Duration::ZERO).await;
+        let due = client.acquire_if_due(name, &request, Duration::ZERO).await;
         if matches!(due, Ok(Due::Maybe { .. })) {
             // Don't use up the period on a lease that is about to expire.
             client.until_lease_is_fresh().await;

@@ -33,6 +33,8 @@ final class Looks {
     private final String name;
     private final Instant start;
     private final Instant end;
+    /** Whether the period was already over when the call began, which means that it was chosen on purpose. */
+    private final boolean isBackfill;
     /** Completes after the first look, even if it failed. */
     private final Promise<Boolean> hasLooked = new Promise<>();
 
@@ -49,6 +51,7 @@ final class Looks {
         this.name = name;
         this.start = start;
         this.end = end;
+        isBackfill = periodLeftMs() <= 0;
     }
 
     /** Call it in the step in which the waiter arrives, so that the first look shares a commit with its acquire. */
@@ -59,11 +62,17 @@ final class Looks {
 
     /**
      * How long the call waits for a holder, in ns. The wait stops at the end of the period, because a later run could
-     * prevent the next period's run. A period that is already over was chosen on purpose, and has no known successor.
+     * prevent the next period's run. A backfill has no known successor.
      */
     long holderWait() {
-        long leftMs = end.toEpochMilli() - clerk.settings.wallClockMs().getAsLong();
-        return leftMs > 0 ? Math.clamp(leftMs, Waiter.TRY_WAIT / Clerk.MS, JOB_WAIT / Clerk.MS) * Clerk.MS : JOB_WAIT;
+        if (isBackfill) {
+            return JOB_WAIT;
+        }
+        return Math.clamp(periodLeftMs(), Waiter.TRY_WAIT / Clerk.MS, JOB_WAIT / Clerk.MS) * Clerk.MS;
+    }
+
+    private long periodLeftMs() {
+        return end.toEpochMilli() - clerk.settings.wallClockMs().getAsLong();
     }
 
     /** Call it once, when the waiter starts waiting for a holder or an earlier waiter. */
