@@ -26,12 +26,24 @@ struct History {
     /// View and op of the newest snapshot.
     snapshot: (u64, u64),
     before: u64,
+    bug: Bug,
+}
+
+/// An injected bug, which corrupts the result of each opening.
+type Bug = fn(&mut StoreContents);
+const NO_BUG: Bug = |_| {};
+
+/// Number of rounds that ended with an intact log, and with a repaired one.
+#[derive(Debug, Default)]
+struct Rounds {
+    whole: Cell<u64>,
+    repaired: Cell<u64>,
 }
 
 impl History {
-    fn begin() -> History {
+    fn begin(bug: Bug) -> History {
         let (disk, store) = new();
-        History { disk, store, log: Vec::new(), view: 1, snapshot: (0, 0), before: 0 }
+        History { disk, store, log: Vec::new(), view: 1, snapshot: (0, 0), before: 0, bug }
     }
 
     /// Makes one random change, if there is room for it.
@@ -93,7 +105,8 @@ impl History {
 
     fn open(&mut self, random: &mut Random) -> Result<StoreContents, String> {
         let options = Options { skip_covered: random.one_in(2), ..options() };
-        let (store, found) = Store::open_on(self.disk.media(), &options).map_err(text)?;
+        let (store, mut found) = Store::open_on(self.disk.media(), &options).map_err(text)?;
+        (self.bug)(&mut found);
         self.store = store;
         let skipped = skipped::read(&found, &self.disk.media())?;
         if let Some(stray) = skipped.iter().find(|frame| !self.log.contains(frame)) {
@@ -131,32 +144,53 @@ impl History {
     }
 }
 
+fn run_history(random: &mut Random, bug: Bug, rounds: &Rounds) -> Result<(), String> {
+    let mut history = History::begin(bug);
+    for _ in 0..ROUNDS {
+        for _ in 0..5 + random.index(40) {
+            history.step(random)?;
+        }
+        let found = history.damage_and_reopen(random)?;
+        match history.check_contents(&found)? {
+            None => rounds.whole.set(rounds.whole.get() + 1),
+            Some((first, _)) if history.repair(first) => {
+                let again = history.open(random)?;
+                if history.check_contents(&again)?.is_some() {
+                    return Err(format!("repaired, and then {:?}", again.outcome));
+                }
+                rounds.repaired.set(rounds.repaired.get() + 1);
+            }
+            Some(_) => return Ok(()),
+        }
+        let head = history.store.head_op();
+        history.log.retain(|frame| frame.last_op() > head);
+    }
+    Ok(())
+}
+
 #[test]
 fn repeated_damage_in_several_places_never_yields_a_wrong_log() {
-    let whole = Cell::new(0);
-    let repaired = Cell::new(0);
-    let seeds = fuzz_until_deadline(|random| {
-        let mut history = History::begin();
-        for _ in 0..ROUNDS {
-            for _ in 0..5 + random.index(40) {
-                history.step(random)?;
-            }
-            let found = history.damage_and_reopen(random)?;
-            match history.check_contents(&found)? {
-                None => whole.set(whole.get() + 1),
-                Some((first, _)) if history.repair(first) => {
-                    let again = history.open(random)?;
-                    if history.check_contents(&again)?.is_some() {
-                        return Err(format!("repaired, and then {:?}", again.outcome));
-                    }
-                    repaired.set(repaired.get() + 1);
-                }
-                Some(_) => return Ok(()),
-            }
-            let head = history.store.head_op();
-            history.log.retain(|frame| frame.last_op() > head);
-        }
-        Ok(())
-    });
-    assert!(seeds < SEEDS_MIN || (whole.get() > 50 && repaired.get() > 50), "{whole:?} whole, {repaired:?} repaired");
+    let rounds = Rounds::default();
+    let seeds = fuzz_until_deadline(|random| run_history(random, NO_BUG, &rounds));
+    assert!(seeds < SEEDS_MIN || (rounds.whole.get() > 50 && rounds.repaired.get() > 50), "{rounds:?}");
+}
+
+/// Looks for a history that has the wrong contents with the bug, and passes without it. Only the seeds that every
+/// run of the test above tries count.
+#[track_caller]
+fn assert_caught(bug: Bug) {
+    let run = |seed: u64, bug: Bug| run_history(&mut Random(seed), bug, &Rounds::default());
+    let caught = (0..SEEDS_MIN).find(|seed| run(*seed, bug).is_err_and(|why| why.contains(" in place of ")));
+    let seed = caught.expect("no history notices the bug");
+    assert_eq!(run(seed, NO_BUG), Ok(()));
+}
+
+#[test]
+fn an_opening_that_does_not_report_missing_ops_is_caught() {
+    assert_caught(|found| found.outcome = Outcome::Clean);
+}
+
+#[test]
+fn an_opening_that_loses_the_last_frame_is_caught() {
+    assert_caught(|found| drop(found.frames.pop()));
 }
