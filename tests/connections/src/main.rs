@@ -12,6 +12,8 @@ mod address;
 mod answers;
 mod balancer;
 mod cluster;
+#[cfg(test)]
+mod injected_bugs;
 mod naive;
 mod network;
 mod real;

@@ -33,13 +33,28 @@ enum Client {
     Absent,
 }
 
+/// The events that the clients receive at one instant.
+pub(crate) type Arrivals = Vec<(ClientId, LineId, Arrival)>;
+
 pub(crate) fn run(scenario: &Scenario, kind: Kind, traces: bool) -> Vec<Record> {
+    run_with_bug(scenario, kind, traces, |_, _| {})
+}
+
+/// `bug` sits between the network and the clients. It can withhold their events, and act in their name.
+pub(crate) fn run_with_bug(
+    scenario: &Scenario,
+    kind: Kind,
+    traces: bool,
+    mut bug: impl FnMut(&mut Network<'_>, &mut Arrivals),
+) -> Vec<Record> {
     let mut network = Network::new(scenario, Site(Ipv4Addr::LOCALHOST));
     network.traces = traces;
     let mut clients = Clients::new(scenario, kind);
     while network.now < scenario.end {
         let next = network.next_time().min(clients.next_time(network.now));
-        for (client, line, arrival) in network.advance(next) {
+        let mut arrivals = network.advance(next);
+        bug(&mut network, &mut arrivals);
+        for (client, line, arrival) in arrivals {
             clients.on_arrival(&mut network, client, line, arrival);
         }
         clients.act(&mut network);
