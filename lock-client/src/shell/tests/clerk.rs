@@ -16,7 +16,7 @@ use crate::core::shared_session::{LockTable, SharedSession};
 use crate::shell::clock::Clocks;
 
 /// The two clients' numbers in the server model.
-const OURS: usize = 0;
+pub(super) const OURS: usize = 0;
 const OTHERS: usize = 1;
 
 pub(super) struct Clerk {

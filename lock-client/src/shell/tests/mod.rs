@@ -12,6 +12,7 @@
 //! explains why the weaker orderings are correct.
 
 mod clerk;
+mod injected_bugs;
 mod oracle;
 mod session;
 mod users;
@@ -69,6 +70,11 @@ fn bench() -> (Arc<Bench>, crate::shell::hooks::releaser::Work) {
 
 /// Runs one schedule with users, a clerk, a releaser and `ender`.
 fn run(users: usize, steps: usize, ender: fn(&Arc<Bench>)) {
+    run_with_user(user, users, steps, ender);
+}
+
+/// Like [`run`], with this function in place of each user.
+fn run_with_user(user: fn(&Arc<Bench>), users: usize, steps: usize, ender: fn(&Arc<Bench>)) {
     let (bench, work) = bench();
     bench.enter(users);
     let mut threads = Vec::new();

@@ -64,7 +64,7 @@ impl Bench {
         self.users.store(users, Ordering::SeqCst);
     }
 
-    fn leave(&self) {
+    pub(super) fn leave(&self) {
         self.users.fetch_sub(1, Ordering::SeqCst);
         self.wake_clerk();
     }
@@ -97,7 +97,7 @@ impl Bench {
     }
 
     /// Whether the server knows this grant of ours, or is waiting for its forced release to be confirmed.
-    fn server_knows_grant(&self, token: u64) -> bool {
+    pub(super) fn server_knows_grant(&self, token: u64) -> bool {
         let server = self.server.lock().expect("a thread that panics fails the whole schedule");
         server.holders.iter().any(|holder| (holder.0, holder.3) == (0, token)) || server.forced.contains(&(0, token))
     }
