@@ -74,15 +74,8 @@ impl Scene<'_> {
         let limit = DEADLINE + FLUSHES_MAX * flush + ROUND_TRIPS_MAX * round_trip;
         let began = Instant::now();
         let name = format!("endured/{}", self.endured);
-        let mut last = "no answer".to_owned();
-        let attempts = async {
-            while let Err(error) = acquire(self.cluster.client(), &name, limit).await {
-                last = error.to_string();
-                sleep(PAUSE).await;
-            }
-        };
         let delays = format!("flushes of {flush:?} and round trips of {round_trip:?}");
-        if timeout(limit, attempts).await.is_err() {
+        if let Err(last) = retry_within(limit, || acquire(self.cluster.client(), &name, limit)).await {
             return wrong(format!("with {delays}, a free lock is not granted within {limit:?}: {last}"));
         }
         self.endured += 1;
@@ -143,6 +136,22 @@ impl Scene<'_> {
         let high_ms = (self.time.as_millis() as u64 / DELAYS_PER_ROUND).clamp(low_ms, high_ms);
         Duration::from_millis(self.dice.spread((low_ms, high_ms)))
     }
+}
+
+/// Repeats an attempt until it succeeds. If that takes longer than `limit`, returns the last error.
+async fn retry_within<F>(limit: Duration, mut attempt: impl FnMut() -> F) -> Result<(), String>
+where
+    F: Future<Output = anyhow::Result<()>>,
+{
+    let mut last = "no answer".to_owned();
+    let attempts = async {
+        while let Err(error) = attempt().await {
+            last = error.to_string();
+            sleep(PAUSE).await;
+        }
+    };
+    let outcome = timeout(limit, attempts).await;
+    outcome.map_err(|_| last)
 }
 
 /// Opens a session, acquires the lock, and closes the session in the background.

@@ -224,8 +224,12 @@ impl Client {
 
 /// Waits until each of these clients is granted a lock.
 pub(crate) async fn wait_until_all_granted(books: &SharedReports, clients: &[u64]) -> Checked<()> {
+    wait_for_grants(books, clients, DEADLINE).await
+}
+
+async fn wait_for_grants(books: &SharedReports, clients: &[u64], limit: Duration) -> Checked<()> {
     let since = monotonic().as_nanos() as u64;
-    let deadline = Instant::now() + DEADLINE;
+    let deadline = Instant::now() + limit;
     loop {
         let is_waiting = |client: &u64| !books.open().calls.was_granted(*client, since);
         let waiting: Vec<u64> = clients.iter().copied().filter(is_waiting).collect();
@@ -236,7 +240,7 @@ pub(crate) async fn wait_until_all_granted(books: &SharedReports, clients: &[u64
             return Err(Failure::Wrong(violation));
         }
         if Instant::now() > deadline {
-            let text = format!("the faults are over, but clients {waiting:?} get no lock within {DEADLINE:?}");
+            let text = format!("the faults are over, but clients {waiting:?} get no lock within {limit:?}");
             return Err(Failure::Wrong(text));
         }
         sleep(POLL).await;

@@ -5,9 +5,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use lock_client::{LockClient, LockGuard, Mode};
+use lock_client::{FencingToken, LockClient, LockEntry, LockGuard, Mode, SessionId};
 
-use crate::lab::{Checked, Failure};
+use crate::lab::{Checked, wrong};
 
 /// Longer than any outage in a kill loop.
 const LEASE: Duration = Duration::from_secs(120);
@@ -51,16 +51,7 @@ impl Ledger {
         let session = self.keeper.session();
         for guard in &self.kept {
             let entry = self.reader.inspect(guard.name().as_str()).await?;
-            let is_right = |holders: &[lock_client::Holder]| {
-                holders.len() == 1 && (holders[0].session, holders[0].token) == (session, guard.token())
-            };
-            if !is_right(&entry.holders) {
-                let name = guard.name();
-                let token = guard.token();
-                return Err(Failure::Wrong(format!(
-                    "{name} was granted to session {session} with token {token}, but the service does not know this grant: {entry:?}"
-                )));
-            }
+            check_grant(&entry, session, guard.token())?;
         }
         Ok(())
     }
@@ -71,6 +62,21 @@ impl Ledger {
         self.keeper.close().await?;
         Ok(self.reader.close().await?)
     }
+}
+
+/// Checks that this grant is the lock's only one.
+fn check_grant(entry: &LockEntry, session: SessionId, token: FencingToken) -> Checked<()> {
+    if let [holder] = entry.holders.as_slice()
+        && holder.session == session
+        && holder.token == token
+    {
+        return Ok(());
+    }
+    let name = &entry.name;
+    wrong(format!(
+        "{name} was granted to session {session} with token {token}, but the service does not know this grant: \
+         {entry:?}"
+    ))
 }
 
 async fn connect(endpoints: &[String], name: &str) -> Checked<LockClient> {

@@ -117,11 +117,13 @@ impl Shared {
             Err(AcquireError::Limit(_)) if self.has_quota => state.refusals += 1,
             Err(other) => return Err(format!("an acquire of the crowd was answered '{other}'")),
         }
-        match state.guards.values().filter(|guard| guard.is_valid()).count() {
-            held if self.has_quota && held > QUOTA => {
-                Err(format!("the crowd has {held} locks with a quota of {QUOTA}"))
-            }
-            _ => Ok(()),
+        if self.has_quota {
+            check_quota(state.guards.values().filter(|guard| guard.is_valid()).count())?;
         }
+        Ok(())
     }
+}
+
+fn check_quota(held: usize) -> Result<(), String> {
+    if held > QUOTA { Err(format!("the crowd has {held} locks with a quota of {QUOTA}")) } else { Ok(()) }
 }

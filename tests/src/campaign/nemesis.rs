@@ -430,16 +430,16 @@ impl<'a> Scene<'a> {
     /// Restarts members whose disk was full, and accepts the exit of removed members. Any other exit is a violation.
     fn explain_exit(&mut self, id: u64, status: ExitStatus) -> Checked<()> {
         let log = std::fs::read_to_string(self.cluster.log(id))?;
-        if let Some(view) = removal_view_in_log(&log)
-            && self.asked_about.contains(&id)
-        {
-            self.note(&format!("member {id} ended because view {view} does not list it"));
-            self.dismissed.insert(id, view);
-        } else if self.starved.contains(&id) {
-            self.note(&format!("member {id} ended with {status}, its disk was full"));
-            self.launch(id)?;
-        } else {
-            return Err(Failure::Wrong(format!("member {id} ended by itself with {status}")));
+        match excuse_for_exit(id, &log, &self.asked_about, &self.starved) {
+            Some(Excuse::Removed { view }) => {
+                self.note(&format!("member {id} ended because view {view} does not list it"));
+                self.dismissed.insert(id, view);
+            }
+            Some(Excuse::FullDisk) => {
+                self.note(&format!("member {id} ended with {status}, its disk was full"));
+                self.launch(id)?;
+            }
+            None => return Err(Failure::Wrong(format!("member {id} ended by itself with {status}"))),
         }
         Ok(())
     }
@@ -495,4 +495,21 @@ fn fill(path: &Path) -> Checked<()> {
         while file.write_all(&block).is_ok() {}
     }
     Ok(())
+}
+
+/// Why a member may exit by itself.
+#[derive(Debug, PartialEq, Eq)]
+enum Excuse {
+    Removed { view: u64 },
+    FullDisk,
+}
+
+/// The sets are the fields of [`Scene`] with the same names.
+fn excuse_for_exit(id: u64, log: &str, asked_about: &BTreeSet<u64>, starved: &BTreeSet<u64>) -> Option<Excuse> {
+    if let Some(view) = removal_view_in_log(log)
+        && asked_about.contains(&id)
+    {
+        return Some(Excuse::Removed { view });
+    }
+    starved.contains(&id).then_some(Excuse::FullDisk)
 }

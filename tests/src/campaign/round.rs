@@ -286,10 +286,14 @@ async fn check_all_clients_served(scene: &Scene<'_>, books: &SharedReports) -> C
 fn check_logs(scene: &Scene<'_>) -> Checked<()> {
     for id in scene.cluster.places().keys().filter(|id| !scene.starved.contains(id)) {
         let log = fs::read_to_string(scene.cluster.log(*id))?;
-        let is_bad = |line: &&str| {
-            FORBIDDEN_LOG_PHRASES.iter().any(|word| line.contains(word)) && !scene.is_expected_removal(*id, line)
-        };
-        if let Some(line) = log.lines().find(is_bad) {
+        check_log(*id, &log, |line| scene.is_expected_removal(*id, line))?;
+    }
+    Ok(())
+}
+
+fn check_log(id: u64, log: &str, is_expected: impl Fn(&str) -> bool) -> Checked<()> {
+    for line in log.lines() {
+        if FORBIDDEN_LOG_PHRASES.iter().any(|word| line.contains(word)) && !is_expected(line) {
             return Err(Failure::Wrong(format!("member {id} logs: {line}")));
         }
     }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use lock_client::{LockClient, Mode, QueryError, Tls};
+use lock_client::{LockClient, LockEntry, Mode, QueryError, Tls};
 use tokio::time::timeout;
 
 use super::site::{FORWARD_PORT, PORT, endpoints};
@@ -82,8 +82,7 @@ impl Keepers {
             for (job, last_ms) in self.marks.iter_mut().rev().take(2) {
                 let job = &format!("daily/{job}");
                 match Library::run_once(client, 0, job, DAY).await {
-                    Ok(from_ms) if from_ms == *last_ms => return wrong(format!("a daily job runs twice: {job}")),
-                    Ok(from_ms) => *last_ms = from_ms,
+                    Ok(from_ms) => note_run(job, last_ms, from_ms)?,
                     Err(Refused::ForNow(_)) => {}
                     Err(why) => return Err(refused(why)),
                 }
@@ -93,12 +92,25 @@ impl Keepers {
     }
 }
 
+/// Records that a job ran in the period that starts at `from_ms`, which must differ from that of its last run.
+fn note_run(job: &str, last_ms: &mut u64, from_ms: u64) -> Checked<()> {
+    if from_ms == *last_ms {
+        return wrong(format!("a daily job runs twice: {job}"));
+    }
+    *last_ms = from_ms;
+    Ok(())
+}
+
 /// Whether the primary knows about this grant. Waits for a primary if there is none.
 async fn is_listed(client: &LockClient, name: &str, token: u64) -> Checked<bool> {
     loop {
         match client.inspect(name).await {
             Err(QueryError::NoPrimary { .. }) => {}
-            entry => return Ok(entry?.holders.iter().any(|holder| holder.token.0 == token)),
+            entry => return Ok(has_grant(&entry?, token)),
         }
     }
+}
+
+fn has_grant(entry: &LockEntry, token: u64) -> bool {
+    entry.holders.iter().any(|holder| holder.token.0 == token)
 }

@@ -215,9 +215,7 @@ impl Sequence {
             self.books.check().await.or_else(|failure| wrong(format!("the checker refuses the history: {failure}")))?;
         note(&format!("the history has {operations} operations"));
         for (host, log) in site::logs() {
-            if let Some(line) = log.lines().find(|line| FORBIDDEN_LOG_PHRASES.iter().any(|word| line.contains(word))) {
-                return wrong(format!("a member logs a fault: host {host}: {line}"));
-            }
+            check_log(host, &log)?;
         }
         if is_undecided { wrong("the checker cannot decide the history") } else { Ok(()) }
     }
@@ -306,6 +304,13 @@ impl Sequence {
     /// See [`super::manual::commands`].
     pub(super) fn commands(&self, page: &str, words: &str, member: Member) -> Checked<String> {
         super::manual::commands(page, words, member, &self.cluster_flag_value())
+    }
+}
+
+fn check_log(host: u8, log: &str) -> Checked<()> {
+    match log.lines().find(|line| FORBIDDEN_LOG_PHRASES.iter().any(|word| line.contains(word))) {
+        Some(line) => wrong(format!("a member logs a fault: host {host}: {line}")),
+        None => Ok(()),
     }
 }
 
