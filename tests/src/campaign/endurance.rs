@@ -162,3 +162,20 @@ async fn acquire(builder: Builder, name: &str, limit: Duration) -> anyhow::Resul
     tokio::spawn(async move { client.close().await });
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use std::future::{pending, ready};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_service_that_only_rejects_or_never_answers_is_detected() {
+        let limit = Duration::from_millis(10);
+        assert_eq!(retry_within(limit, || ready(Ok(()))).await, Ok(()));
+
+        let rejected = retry_within(limit, || ready(Err(anyhow::anyhow!("no primary")))).await;
+        assert_eq!(rejected, Err("no primary".to_owned()));
+        assert_eq!(retry_within(limit, pending).await, Err("no answer".to_owned()));
+    }
+}

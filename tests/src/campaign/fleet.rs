@@ -246,3 +246,81 @@ async fn wait_for_grants(books: &SharedReports, clients: &[u64], limit: Duration
         sleep(POLL).await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::diary::{AcquireOptions, Ask, Store, Value};
+    use super::*;
+    use crate::linearizability::locks::Start;
+
+    /// The reports of clients 1, 2 and so on, one each.
+    fn books_of(reports: &[Said]) -> SharedReports {
+        let books = SharedReports::default();
+        for (client, said) in (1..).zip(reports) {
+            books.enter(client, "rust", said);
+        }
+        books
+    }
+
+    /// A write by a holder that has read this value.
+    fn write(store: Store, read: Value) -> Said {
+        Said::Ask(Ask { op: 0, lock: 7, token: 5, until: u64::MAX, store, replace: Some(read) })
+    }
+
+    async fn assert_only_second_fails(good: &[Said], bad: &[Said], expected: &str) {
+        books_of(good).check().await.expect("the reports without the bug pass");
+        let failure = books_of(bad).check().await.expect_err(expected).to_string();
+        assert!(failure.contains(expected), "{failure}");
+    }
+
+    #[tokio::test]
+    async fn a_lost_update_of_a_counter_fails_the_round() {
+        for store in [Store::Fenced, Store::Timed] {
+            let good = [write(store, vec![0]), write(store, vec![1])];
+            let bad = [write(store, vec![0]), write(store, vec![0])];
+            assert_only_second_fails(&good, &bad, "an update is lost").await;
+        }
+    }
+
+    #[tokio::test]
+    async fn a_lost_element_of_a_set_fails_the_round() {
+        // An element is made of the client's number and its call number.
+        let first_element = 1 << 32;
+        let good = [write(Store::Set, Vec::new()), write(Store::Set, vec![first_element])];
+        let bad = [write(Store::Set, Vec::new()), write(Store::Set, Vec::new())];
+        assert_only_second_fails(&good, &bad, "client 1 op 0 added to a set is lost").await;
+    }
+
+    #[tokio::test]
+    async fn a_job_that_starts_twice_in_one_period_fails_the_round() {
+        let started = |session: u64, from_ms: u64| {
+            let start = Start { session, from_ms, until_ms: from_ms + 10 };
+            Said::Started { job: "report".to_owned(), start }
+        };
+        let good = [started(1, 10), started(2, 20)];
+        let bad = [started(1, 10), started(2, 10)];
+        assert_only_second_fails(&good, &bad, "started twice").await;
+    }
+
+    #[tokio::test]
+    async fn a_wrong_answer_that_a_client_reports_fails_the_round() {
+        let bad = [Said::Trouble("a wrong answer".to_owned())];
+        assert_only_second_fails(&[], &bad, "client 1 (rust): a wrong answer").await;
+    }
+
+    #[tokio::test]
+    async fn a_client_without_a_grant_after_the_faults_is_detected() {
+        let books = SharedReports::default();
+        let options = AcquireOptions { exclusive: false, timeout_ms: None };
+        // Only grants after the start of the wait count.
+        let later = (monotonic() + Duration::from_secs(3600)).as_nanos() as u64;
+        for (client, at) in [(1, later), (2, 10)] {
+            books.enter(client, "rust", &Said::Called { op: 0, session: client, at, lock: 7, options });
+            books.enter(client, "rust", &Said::Granted { op: 0, at: at + 1, token: 5, until: at + 2 });
+        }
+        assert_eq!(wait_for_grants(&books, &[1], Duration::ZERO).await, Ok(()));
+
+        let failure = wait_for_grants(&books, &[1, 2], Duration::ZERO).await.expect_err("client 2 is starved");
+        assert!(failure.to_string().contains("clients [2] get no lock"), "{failure}");
+    }
+}

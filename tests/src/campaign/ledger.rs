@@ -82,3 +82,35 @@ fn check_grant(entry: &LockEntry, session: SessionId, token: FencingToken) -> Ch
 async fn connect(endpoints: &[String], name: &str) -> Checked<LockClient> {
     Ok(LockClient::builder(endpoints).name(name).lease(LEASE).connect_timeout(DEADLINE).connect().await?)
 }
+
+#[cfg(test)]
+pub(super) mod tests {
+    use lock_client::{Holder, LockName};
+
+    use super::*;
+
+    /// A lock with these holders, each given as its session and its token.
+    pub(crate) fn entry_with(holders: &[(u64, u64)]) -> LockEntry {
+        let holders = holders.iter().map(|&(session, token)| Holder {
+            session: SessionId(session),
+            client: String::new(),
+            host: String::new(),
+            pid: 0,
+            mode: Mode::Exclusive,
+            token: FencingToken(token),
+            since_ms: 0,
+        });
+        LockEntry { name: LockName::new("a").expect("a name"), holders: holders.collect(), waiters: Vec::new() }
+    }
+
+    #[test]
+    fn a_grant_that_a_kill_has_lost_changed_or_doubled_is_detected() {
+        let check = |holders: &[(u64, u64)]| check_grant(&entry_with(holders), SessionId(3), FencingToken(5));
+        assert_eq!(check(&[(3, 5)]), Ok(()));
+
+        for holders in [vec![], vec![(4, 5)], vec![(3, 4)], vec![(3, 5), (4, 6)]] {
+            let failure = check(&holders).expect_err("the holders differ").to_string();
+            assert!(failure.contains("the service does not know this grant"), "{failure}");
+        }
+    }
+}

@@ -127,3 +127,14 @@ impl Shared {
 fn check_quota(held: usize) -> Result<(), String> {
     if held > QUOTA { Err(format!("the crowd has {held} locks with a quota of {QUOTA}")) } else { Ok(()) }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_lock_more_than_the_quota_is_detected() {
+        assert_eq!(check_quota(QUOTA), Ok(()));
+        assert!(check_quota(QUOTA + 1).is_err_and(|why| why.contains("locks with a quota of")));
+    }
+}

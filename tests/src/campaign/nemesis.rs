@@ -513,3 +513,21 @@ fn excuse_for_exit(id: u64, log: &str, asked_about: &BTreeSet<u64>, starved: &BT
     }
     starved.contains(&id).then_some(Excuse::FullDisk)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_crash_or_a_removal_that_nobody_requested_has_no_excuse() {
+        let asked_about = BTreeSet::from([1]);
+        let starved = BTreeSet::from([2]);
+        let excuse = |id: u64, log: &str| excuse_for_exit(id, log, &asked_about, &starved);
+        let removed = "lock-server: this member cannot continue, because it was removed (view 7)\n";
+        assert_eq!(excuse(1, removed), Some(Excuse::Removed { view: 7 }));
+        assert_eq!(excuse(2, "lock-server: the disk is full\n"), Some(Excuse::FullDisk));
+
+        assert_eq!(excuse(1, "thread 'main' panicked at src/main.rs:1:1\n"), None);
+        assert_eq!(excuse(3, removed), None);
+    }
+}

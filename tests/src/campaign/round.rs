@@ -313,3 +313,20 @@ fn save_evidence(evidence: &Path, what: &str, scene: &Scene<'_>) -> std::io::Res
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unexpected_error_or_panic_in_a_log_is_detected() {
+        let is_expected = |line: &str| line.contains("removed");
+        let good = "t  INFO rsm: caught up\nt  WARN rsm: slow flush\nt ERROR rsm: removed\n";
+        assert_eq!(check_log(2, good, is_expected), Ok(()));
+
+        for line in ["t ERROR rsm: no store", "thread 'main' panicked at src/main.rs:1:1", "a gap; this is a bug"] {
+            let checked = check_log(2, &format!("{good}{line}\n"), is_expected);
+            assert_eq!(checked, Err(Failure::Wrong(format!("member 2 logs: {line}"))));
+        }
+    }
+}

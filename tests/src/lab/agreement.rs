@@ -319,4 +319,37 @@ mod tests {
         assert!(contradicts(&usual, &summary(1, Role::Syncing)));
         assert!(contradicts(&usual, &summary(2, Role::Backup)));
     }
+
+    /// The states of members 1 and 2, each given as its last executed op and its hash.
+    fn states_of(reports: [(u64, &str); 2]) -> Checked<States> {
+        let status = |id: u64, (applied_op, hash): (u64, &str)| MemberStatus {
+            id,
+            cluster: 1,
+            role: Role::Backup,
+            serving: true,
+            waits_for: None,
+            view: None,
+            applied_op,
+            commit_op: applied_op,
+            last_op: applied_op,
+            state_hash: hash.to_owned(),
+            durability: String::new(),
+            pid: 0,
+        };
+        let statuses = BTreeMap::from([(1, status(1, reports[0])), (2, status(2, reports[1]))]);
+        let mut states = States::default();
+        states.note(statuses.iter())?;
+        Ok(states)
+    }
+
+    #[test]
+    fn a_member_that_diverges_or_stays_behind_is_detected() {
+        let converged = states_of([(9, "a"), (9, "a")]).expect("the states are equal");
+        assert!(converged.all_agree(&[1, 2]));
+
+        let behind = states_of([(9, "a"), (8, "b")]).expect("the ops differ");
+        assert!(!behind.all_agree(&[1, 2]));
+        let failure = states_of([(9, "a"), (9, "b")]).expect_err("member 2 has diverged").to_string();
+        assert!(failure.contains("states differ after op 9"), "{failure}");
+    }
 }

@@ -114,3 +114,27 @@ async fn is_listed(client: &LockClient, name: &str, token: u64) -> Checked<bool>
 fn has_grant(entry: &LockEntry, token: u64) -> bool {
     entry.holders.iter().any(|holder| holder.token.0 == token)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::campaign::ledger::tests::entry_with;
+
+    #[test]
+    fn a_rollback_that_loses_a_kept_lock_is_detected() {
+        assert!(has_grant(&entry_with(&[(3, 5)]), 5));
+
+        assert!(!has_grant(&entry_with(&[]), 5));
+        assert!(!has_grant(&entry_with(&[(3, 4)]), 5));
+    }
+
+    #[test]
+    fn a_daily_job_that_runs_twice_on_one_day_is_detected() {
+        let day_ms = DAY.as_millis() as u64;
+        let mut last_ms = 0;
+        assert_eq!(note_run("daily/1", &mut last_ms, day_ms), Ok(()));
+        assert_eq!(note_run("daily/1", &mut last_ms, 2 * day_ms), Ok(()));
+
+        assert_eq!(note_run("daily/1", &mut last_ms, 2 * day_ms), wrong("a daily job runs twice: daily/1"));
+    }
+}

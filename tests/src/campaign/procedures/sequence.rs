@@ -355,3 +355,18 @@ async fn crash(members: &[Member]) -> Checked<()> {
     sleep(DOWNTIME).await;
     systemctl_all(members, "start").await
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_that_reports_lost_entries_is_detected() {
+        // The operator's mistakes cause ordinary errors, so those are allowed.
+        let good = "t ERROR rsm: this member was replaced\n";
+        assert_eq!(check_log(4, good), Ok(()));
+
+        let line = "t ERROR rsm: committed entries are lost";
+        assert_eq!(check_log(4, &format!("{good}{line}\n")), wrong(format!("a member logs a fault: host 4: {line}")));
+    }
+}
