@@ -1,4 +1,9 @@
-"""The campaign's workload must detect a missing fence."""
+"""The campaign's workload must detect a missing fence, and other injected bugs."""
+
+import contextlib
+import queue
+import sqlite3
+from types import SimpleNamespace
 
 import pytest
 
@@ -15,3 +20,28 @@ def test_without_the_fence_the_bank_loses_an_update(monkeypatch, capsys):
     except servers.Missing as missing:
         pytest.skip(f"the workload with PostgreSQL: {missing}")
     assert "but its transfers give" in capsys.readouterr().out
+
+
+def test_a_confirmed_transfer_that_the_database_lost_is_a_violation():
+    with contextlib.closing(sqlite3.connect(":memory:")) as db:
+        db.execute("CREATE TABLE transfers (id TEXT)")
+        db.execute("INSERT INTO transfers VALUES ('a'), ('b')")
+        state = SimpleNamespace(db=db, confirmed=["a", "b"])
+        bank.Bank.check_confirmed(state)
+
+        db.execute("DELETE FROM transfers WHERE id = 'b'")
+        with pytest.raises(bank.Violation, match="1 confirmed transfers do not exist"):
+            bank.Bank.check_confirmed(state)
+
+
+def test_a_valid_holder_with_a_token_below_its_fence_is_a_violation():
+    events = queue.SimpleQueue()
+    counts = {"refused": 0}
+    state = SimpleNamespace(events=events, counts=counts, allows_two_holders=False)
+    # The fence may refuse a holder whose lease has expired.
+    events.put((None, {"event": "refused"}))
+    bank.Bank.take_events(state)
+
+    events.put((None, {"event": "regressed"}))
+    with pytest.raises(bank.Violation, match="a token below its fence"):
+        bank.Bank.take_events(state)
