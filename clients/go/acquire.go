@@ -57,7 +57,7 @@ type Option interface{ apply(options) options }
 type options struct {
 	maxWait, maxHold, grace time.Duration
 	// Monotonic time until which a try waits for a response, if that is later than its usual deadline.
-	triesUntil time.Duration
+	tryDeadline time.Duration
 	// If positive, the time left in a job's period. Waiting longer could block the next period's run.
 	periodLeft time.Duration
 	// Nil unless this is a job.
@@ -67,23 +67,23 @@ type options struct {
 	// Nil unless the Ticket option was given.
 	ticket *Ticket
 	// Nil without a listener.
-	observation *observation
-	mode        Mode
-	caching     Caching
-	allowed     allowed
-	isTry       bool
+	observation     *observation
+	mode            Mode
+	caching         Caching
+	allowedWarnings allowed
+	isTry           bool
 	// Whether maxHold applies.
 	hasMaxHold bool
 	// See the corresponding fields of hold.
-	isSection, isOfHook bool
+	isSection, isFromHook bool
 	// The call cancels a ticket, so it is not an acquisition.
 	isCancellation bool
 }
 
 func (o options) isJob() bool { return o.looks != nil }
 
-// with applies the client's defaults, and then the caller's options.
-func (o options) with(c *Client, given []Option) options {
+// withDefaults applies the client's defaults, and then the caller's options.
+func (o options) withDefaults(c *Client, given []Option) options {
 	o.caching = c.config.Caching
 	for _, option := range given {
 		o = option.apply(o)
@@ -96,7 +96,7 @@ func (o options) check() error {
 		return err
 	} else if o.maxWait < 0 {
 		return negativeValueError("MaxWait", readable(o.maxWait))
-	} else if o.allowed&allowsUnknown != 0 {
+	} else if o.allowedWarnings&allowsUnknown != 0 {
 		return invalid(`Allow was given an unknown warning; use plumeria.NoTable ("no-table")`)
 	}
 	if err := checkOutageGrace(o.grace); err != nil {
@@ -182,7 +182,7 @@ type wantedLock struct {
 }
 
 func (c *Client) acquireOne(ctx context.Context, name string, given []Option, o options) (*Guard, error) {
-	if o = o.with(c, given); o.ticket != nil {
+	if o = o.withDefaults(c, given); o.ticket != nil {
 		return c.acquireWithTicket(ctx, name, o)
 	}
 	return c.acquire(ctx, []wantedLock{{name, o.mode}}, o)
@@ -208,7 +208,7 @@ func (c *Client) acquireSet(ctx context.Context, locks map[string]Mode, given []
 		wanted = append(wanted, wantedLock{name, mode})
 	}
 	slices.SortFunc(wanted, func(a, b wantedLock) int { return cmp.Compare(a.name, b.name) })
-	return c.acquire(ctx, wanted, o.with(c, given))
+	return c.acquire(ctx, wanted, o.withDefaults(c, given))
 }
 
 func (c *Client) acquire(ctx context.Context, wanted []wantedLock, o options) (*Guard, error) {
@@ -269,12 +269,12 @@ func (s *session) acquireCached(ctx context.Context, wanted wantedLock, o *optio
 	s.enter()
 	defer s.mu.Unlock()
 	l := s.locks[wanted.name]
-	o.isOfHook = s.isCalledFromHook(flushed)
-	if !s.canStartImmediately(l, wanted.mode, o.caching) || s.refuses(*o) || len(s.staleSections[wanted.name]) > 0 {
+	o.isFromHook = s.isCalledFromHook(flushed)
+	if !s.canStartImmediately(l, wanted.mode, o.caching) || s.rejects(*o) || len(s.staleSections[wanted.name]) > 0 {
 		return nil
 	}
 	if s.config.Listener != nil {
-		o.observation = &observation{kind: KindLock, names: []string{l.name}, began: s.now.mono}
+		o.observation = &observation{kind: KindLock, names: []string{l.name}, calledAt: s.now.mono}
 	}
 	guard := &Guard{hold: new(hold)}
 	guard.use(l, wanted.mode, o.caching)
@@ -322,8 +322,8 @@ func (s *session) acquire(ctx context.Context, wanted []wantedLock, o options, g
 	s.enter()
 	defer s.mu.Unlock()
 	for {
-		if o.isOfHook = s.isCalledFromHook(flushed); s.refuses(o) {
-			return nil, s.refusesUsers
+		if o.isFromHook = s.isCalledFromHook(flushed); s.rejects(o) {
+			return nil, s.acquireError
 		}
 		if lost, name := s.staleSectionBefore(wanted, g); lost != nil {
 			if err := s.awaitStaleSection(ctx, lost, name, o, g); err != nil {
@@ -398,7 +398,7 @@ func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flus
 		o.looks.begin(w)
 	}
 	w.join()
-	s.await(ctx, name, &w.wait, o.triesUntil, w.hasSeenInUse, w.finish)
+	s.await(ctx, name, &w.wait, o.tryDeadline, w.hasSeenInUse, w.finish)
 	if o.isTry && !o.isJob() {
 		s.countTry(w.err == nil)
 	}

@@ -39,10 +39,10 @@ func (c Caching) check() error {
 }
 
 const (
-	// Each trial has a weight of 1/scoreMemory in the score, so 17 lost trials halve it.
-	scoreMemory = 24
+	// Each trial has a weight of 1/scoreWindowTrials in the score, so 17 lost trials halve it.
+	scoreWindowTrials = 24
 	// Even when caching does not pay off, the client caches this fraction of grants so that it notices a change.
-	leastTrials = 1.0 / 64
+	trialRateMin = 1.0 / 64
 	// Maximum idle time for a cached lock while the cluster is near its lock limit.
 	nearLockLimitIdle = time.Second
 )
@@ -62,9 +62,9 @@ type cache struct {
 }
 
 func (c *cache) remove(l *lock) {
-	if l.cached != nil {
-		l.cachedIn.Remove(l.cached)
-		l.cached, l.cachedIn = nil, nil
+	if l.cacheEntry != nil {
+		l.cacheList.Remove(l.cacheEntry)
+		l.cacheEntry, l.cacheList = nil, nil
 	}
 }
 
@@ -78,9 +78,9 @@ func (l *lock) beginTrial() bool {
 	// A sample of the other grants also gets a trial, so that the score can recover. The token serves as a random number
 	// from 0 to 1, and is hashed first because tokens can be evenly spaced.
 	random := float64(uint32(g.token*0x9e3779b97f4a7c15>>32)) / (1 << 32)
-	isSampled := random < c.score*c.score || random < leastTrials
+	isSampled := random < c.score*c.score || random < trialRateMin
 
-	g.isDecided = true
+	g.isCachingDecided = true
 	g.isOnTrial = isLikelyToPay || isSampled
 	return g.isOnTrial
 }
@@ -97,9 +97,9 @@ func (l *lock) endTrial(isReused bool) {
 	case hasWon && !isReused:
 		delete(c.winners, l.name)
 	case !hasWon && !isReused:
-		c.score -= c.score / scoreMemory
+		c.score -= c.score / scoreWindowTrials
 	case !hasWon && isReused:
-		c.score += (1 - c.score) / scoreMemory
+		c.score += (1 - c.score) / scoreWindowTrials
 		if len(c.winners) >= l.session.config.CacheLocks {
 			// Evict an arbitrary winner to make room.
 			for other := range c.winners {
@@ -122,16 +122,16 @@ func (s *session) onUsed(l *lock) {
 		order = &s.cache.hot
 		if !g.isCounted {
 			g.isCounted = true
-			g.isHot = s.cache.heat.onAcquisition(l.name, s.now.mono, g.waited)
+			g.isHot = s.cache.heat.onAcquisition(l.name, s.now.mono, g.waitTime)
 		}
 	}
-	l.lastUsed = s.now.mono
-	if l.cachedIn == order {
-		order.MoveToBack(l.cached)
+	l.lastUsedAt = s.now.mono
+	if l.cacheList == order {
+		order.MoveToBack(l.cacheEntry)
 		return
 	}
 	s.cache.remove(l)
-	l.cached, l.cachedIn = order.PushBack(l), order
+	l.cacheEntry, l.cacheList = order.PushBack(l), order
 	s.evictIdle()
 }
 
@@ -145,7 +145,7 @@ func (s *session) evictIdle() {
 func (s *session) evict(order *list.List, idle time.Duration) {
 	for order.Len() > 0 {
 		l := order.Front().Value.(*lock)
-		if order.Len() <= s.config.CacheLocks && s.now.mono-l.lastUsed < idle {
+		if order.Len() <= s.config.CacheLocks && s.now.mono-l.lastUsedAt < idle {
 			return
 		}
 		s.cache.remove(l)
@@ -156,7 +156,7 @@ func (s *session) evict(order *list.List, idle time.Duration) {
 				// clients.
 				g.isOnTrial = false
 			}
-			s.touch(l)
+			s.markDirty(l)
 		}
 	}
 }

@@ -22,7 +22,7 @@ func TestACachedLockNeedsNoServer(t *testing.T) {
 
 func TestNeverCacheGivesEachAcquisitionAHigherToken(t *testing.T) {
 	client, name := commonCluster(t).connect(t, Config{Caching: NeverCache}), t.Name()
-	rises(t, use(t, client, name), use(t, client, name))
+	expectIncrease(t, use(t, client, name), use(t, client, name))
 	waitForLockState(t, client, name, 0, 0)
 	equal(t, use(t, client, name, AlwaysCache), use(t, client, name, AlwaysCache))
 }
@@ -30,8 +30,8 @@ func TestNeverCacheGivesEachAcquisitionAHigherToken(t *testing.T) {
 func TestAdaptiveCachingStopsForLocksThatMoveAndStartsAgain(t *testing.T) {
 	c, name := commonCluster(t), t.Name()
 	one, other := c.connect(t, Config{Caching: AdaptiveCache}), c.connect(t, Config{Caching: NeverCache})
-	isCachedAfterUse := func(name string) bool { return use(t, one, name) == use(t, one, name) }
-	equal(t, isCachedAfterUse(name+"/stays"), true)
+	isCachedAfterRelease := func(name string) bool { return use(t, one, name) == use(t, one, name) }
+	equal(t, isCachedAfterRelease(name+"/stays"), true)
 	// The next grant of this lock has not been cached yet.
 	use(t, one, name+"/stays", NeverCache)
 	cached := 0
@@ -49,15 +49,15 @@ func TestAdaptiveCachingStopsForLocksThatMoveAndStartsAgain(t *testing.T) {
 	if cached < 17 || cached > 50 {
 		t.Fatalf("%d of 80 moving locks were cached", cached)
 	}
-	equal(t, isCachedAfterUse(name+"/stays"), true)
-	eventually(t, "a cached grant", func() bool { return isCachedAfterUse(name + "/later") })
+	equal(t, isCachedAfterRelease(name+"/stays"), true)
+	eventually(t, "a cached grant", func() bool { return isCachedAfterRelease(name + "/later") })
 }
 
 func TestTheCacheEvictsTheOldestAndTheIdleLocksButNoneInUse(t *testing.T) {
 	c, name := commonCluster(t), t.Name()
 	small := c.connect(t, Config{CacheLocks: 2})
 	use(t, small, name+"/used")
-	used := must(small.Acquire(limited(t), name+"/used"))(t)
+	used := must(small.Acquire(testContext(t), name+"/used"))(t)
 	for _, suffix := range []string{"/a", "/b", "/a", "/c"} {
 		use(t, small, name+suffix)
 	}
@@ -72,7 +72,7 @@ func TestTheCacheEvictsTheOldestAndTheIdleLocksButNoneInUse(t *testing.T) {
 	waitForLockState(t, brief, name, 0, 0)
 }
 
-func TestIdleLocksAreReleasedWhenTheClusterIsCrowded(t *testing.T) {
+func TestIdleLocksAreReleasedWhenTheClusterIsNearItsLockLimit(t *testing.T) {
 	n := network{filter: func(method byte, answer []byte) []byte {
 		// The is_crowded flag follows the only session (a stamp and no notices) and a spread of 0.
 		if method == renewCall && answer[0] == 0 {
@@ -137,7 +137,7 @@ func TestL17ALockStaysUntilItsHookHasSucceeded(t *testing.T) {
 		call := next()
 		equal(t, fmt.Sprint(call.Name, call.Token, call.Mode, call.KeepsShared), fmt.Sprint(name, token, Exclusive, false))
 		equal(t, call.ValidFor() > 0, true)
-		expect(t, errorOf(one.TryAcquire(limited(t), name)), ErrInUse, "")
+		expect(t, errorOf(one.TryAcquire(testContext(t), name)), ErrInUse, "")
 		waiting.isPendingFor(t, time.Millisecond)
 		call.result <- result
 	}
@@ -150,7 +150,7 @@ func TestAReaderMakesTheHolderFlushAndKeepTheLockShared(t *testing.T) {
 	defer stop()
 	one, other := c.connect(t, Config{OnRevoke: hook}), c.connect(t, Config{})
 	token := use(t, one, name)
-	local := must(one.Acquire(limited(t), name, Shared))(t)
+	local := must(one.Acquire(testContext(t), name, Shared))(t)
 	waiting := acquiring(t, other, name, Shared)
 	call := next()
 	equal(t, call.KeepsShared, true)
@@ -183,12 +183,12 @@ func TestCloseFlushesEachUsedLockOnceAndReportsAFailure(t *testing.T) {
 		calls.Add(1)
 		return nil
 	}})
-	for i := range 2 * flushesAtOnce {
+	for i := range 2 * concurrentFlushesMax {
 		use(t, client, fmt.Sprint(name, i))
 	}
-	must(client.Acquire(limited(t), name+"/used"))(t)
+	must(client.Acquire(testContext(t), name+"/used"))(t)
 	check(t, client.Close())
-	equal(t, calls.Load(), 2*flushesAtOnce+1)
+	equal(t, calls.Load(), 2*concurrentFlushesMax+1)
 
 	failure := errors.New("the disk is full")
 	client = c.connect(t, Config{Lease: 2 * time.Second, FlushTimeout: time.Second,

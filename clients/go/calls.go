@@ -55,7 +55,7 @@ func callWith[T any](ctx context.Context, s *session, kind callKind, build func(
 		s.enter()
 		k := s.link
 		linked := s.linked
-		ended := s.ended
+		ended := s.endCause
 		s.mu.Unlock()
 		switch {
 		case ended != nil:
@@ -157,15 +157,15 @@ type sentCall[T any] struct {
 	kind callKind
 	id   uint64
 	// Monotonic time.
-	sent    time.Duration
+	sentAt  time.Duration
 	results chan result[T]
 }
 
 // sendCall sends a call. The caller must hold the mutex and a slot on the link.
 func sendCall[T any](k *link, kind callKind, call wire.Call[T]) *sentCall[T] {
-	c := &sentCall[T]{link: k, kind: kind, sent: k.session.now.mono, results: make(chan result[T], 1)}
+	c := &sentCall[T]{link: k, kind: kind, sentAt: k.session.now.mono, results: make(chan result[T], 1)}
 	if kind == queryCall {
-		k.calls = append(k.calls, &c.sent)
+		k.callSendTimes = append(k.callSendTimes, &c.sentAt)
 	}
 	c.id = send(k, call, func(answer T, refusal *wire.Refusal) {
 		c.releaseSlot()
@@ -179,7 +179,7 @@ func sendCall[T any](k *link, kind callKind, call wire.Call[T]) *sentCall[T] {
 
 func (c *sentCall[T]) releaseSlot() {
 	<-c.link.callSlots(c.kind)
-	c.link.calls = without(c.link.calls, &c.sent)
+	c.link.callSendTimes = without(c.link.callSendTimes, &c.sentAt)
 }
 
 // await waits for the response, and cancels the call if ctx is done first (C7). It may lock the mutex.
@@ -197,9 +197,9 @@ func (c *sentCall[T]) await(ctx context.Context) (answer T, err error) {
 		defer s.mu.Unlock()
 		if k.conn.Cancel(c.id) {
 			c.releaseSlot()
-			if c.kind == queryCall && len(k.keepAlives) == 0 {
+			if c.kind == queryCall && len(k.keepAliveSendTimes) == 0 {
 				// The server may be unresponsive. The cancelled call can no longer reveal that, so send a keep-alive.
-				s.pace.lastKeepAlive = 0
+				s.pace.lastKeepAliveAt = 0
 			}
 		}
 	case <-k.done:

@@ -42,7 +42,7 @@ func spiedClient(t *testing.T) (*Client, spiedSocket) {
 
 func TestC2AReleaseIsWrittenBeforeItReturns(t *testing.T) {
 	client, spy := spiedClient(t)
-	ctx := limited(t)
+	ctx := testContext(t)
 	for i := 0; i < shortOrLong(3, 20); i++ {
 		// Release more in a row than the number of submissions that can normally be in flight.
 		releases := []func() error{must(client.Semaphore(t.Name(), 1).Acquire(ctx))(t).Release}
@@ -61,7 +61,7 @@ func TestC2AReleaseIsWrittenBeforeItReturns(t *testing.T) {
 
 func TestC2ASlowWriteIsAwaitedAndABlockedSocketDelaysOnlyOneRelease(t *testing.T) {
 	client, spy := spiedClient(t)
-	acquire := func(n int) *Guard { return must(client.Acquire(limited(t), fmt.Sprint(t.Name(), n)))(t) }
+	acquire := func(n int) *Guard { return must(client.Acquire(testContext(t), fmt.Sprint(t.Name(), n)))(t) }
 	guards := []*Guard{acquire(0), acquire(1), acquire(2), acquire(3), acquire(4), acquire(5)}
 	gate, delayed := make(chan struct{}), 0
 	spy.gate.Store(&gate)
@@ -90,7 +90,7 @@ func TestC2AReleaseDoesNotWaitForTheHook(t *testing.T) {
 		<-returned
 		return nil
 	}})
-	check(t, must(client.Acquire(limited(t), t.Name(), NeverCache))(t).Release())
+	check(t, must(client.Acquire(testContext(t), t.Name(), NeverCache))(t).Release())
 	until(t, "the session", client, func(s *session) bool {
 		equal(t, s.link != nil && s.link.isStalled, false)
 		return true
@@ -100,7 +100,7 @@ func TestC2AReleaseDoesNotWaitForTheHook(t *testing.T) {
 func TestC4OnlyAMajorityOfTheConfiguredAddressesNamesASuccessor(t *testing.T) {
 	cluster := func(id string) (read wire.Cluster) {
 		text := "PLUMERIA\x01\x00\x00" + id + string(make([]byte, 23)) + "\x04\x00\x0b\x00\x00\x00"
-		conn := must(wire.Dial(limited(t), new(net.Dialer).DialContext, cannedServer(t, text), 0, nil, nil))(t)
+		conn := must(wire.Dial(testContext(t), new(net.Dialer).DialContext, cannedServer(t, text), 0, nil, nil))(t)
 		defer conn.Close(errClosed)
 		return conn.Cluster
 	}
@@ -168,7 +168,7 @@ func TestC9TheStateAndTheLogFollowTheSession(t *testing.T) {
 	becomes(StateDisconnected, "is disconnected")
 	n.reset(false)
 	becomes(StateConnected, "is connected again")
-	check(t, client.loseSession(limited(t)))
+	check(t, client.loseSession(testContext(t)))
 	becomes(StateIdle, "is lost")
 	n.reset(true)
 	waiting := acquiring(t, client, t.Name())
@@ -191,10 +191,10 @@ func TestC9ByDefaultOnlyFaultsGoToTheStandardLog(t *testing.T) {
 	defer log.SetOutput(os.Stderr)
 	c := must(newCluster(1, nil))(t)
 	defer c.stop()
-	check(t, must(Connect(limited(t), Config{Endpoints: c.endpoints, ConnectTimeout: deadline}))(t).Close())
+	check(t, must(Connect(testContext(t), Config{Endpoints: c.endpoints, ConnectTimeout: deadline}))(t).Close())
 	equal(t, written.text, "")
 	var n network
-	client := must(Connect(limited(t), Config{Endpoints: c.endpoints, Dial: n.dial}))(t)
+	client := must(Connect(testContext(t), Config{Endpoints: c.endpoints, Dial: n.dial}))(t)
 	defer client.Close()
 	n.reset(false)
 	written.await(t, "is disconnected from "+c.endpoints[0])
@@ -211,7 +211,7 @@ func TestC9ALogThatBlocksDoesNotStopTheClient(t *testing.T) {
 }
 
 func TestABusySetNamesTheLockInUseOrAllItsLocks(t *testing.T) {
-	c, a, b, ctx := commonCluster(t), t.Name()+"/a", t.Name()+"/b", limited(t)
+	c, a, b, ctx := commonCluster(t), t.Name()+"/a", t.Name()+"/b", testContext(t)
 	one, other, set := c.connect(t, Config{}), c.connect(t, Config{}), map[string]Mode{a: Exclusive, b: Shared}
 	blocker := must(other.Acquire(ctx, b))(t)
 	expect(t, errorOf(one.TryAcquireAll(ctx, set)), ErrInUse, fmt.Sprintf("%q", []string{a, b}))
@@ -225,7 +225,7 @@ func TestABusySetNamesTheLockInUseOrAllItsLocks(t *testing.T) {
 }
 
 func TestMaxHoldEndsEachKindOfAcquisitionBeforeTheNextOneBegins(t *testing.T) {
-	c, name, ctx := commonCluster(t), t.Name(), limited(t)
+	c, name, ctx := commonCluster(t), t.Name(), testContext(t)
 	one, other := c.connect(t, Config{Lease: 10 * time.Second, Caching: AlwaysCache}), c.connect(t, Config{})
 	const limit = 200 * time.Millisecond
 	hang := func(h *hold, next func() error) error {
@@ -260,7 +260,7 @@ func TestMaxHoldEndsEachKindOfAcquisitionBeforeTheNextOneBegins(t *testing.T) {
 func TestAfterAPauseMaxHoldExpiresBeforeItsTimerFires(t *testing.T) {
 	var clock shiftedClock
 	client := commonCluster(t).connect(t, Config{Lease: time.Hour, clock: clock.read})
-	guard := must(client.Acquire(limited(t), t.Name(), MaxHold(10*time.Minute)))(t)
+	guard := must(client.Acquire(testContext(t), t.Name(), MaxHold(10*time.Minute)))(t)
 	ctx := guard.Context()
 	clock.mono.Store(int64(10 * time.Minute))
 	equal(t, ctx.Err(), context.Canceled)
@@ -269,7 +269,7 @@ func TestAfterAPauseMaxHoldExpiresBeforeItsTimerFires(t *testing.T) {
 
 func TestAJobThatAnotherScheduleBlocksLogsAWarning(t *testing.T) {
 	var log lines
-	client, ctx := commonCluster(t).connect(t, Config{Logf: log.logf}), limited(t)
+	client, ctx := commonCluster(t).connect(t, Config{Logf: log.logf}), testContext(t)
 	work := func(context.Context, Run) error { return nil }
 	// No period boundary falls within the test.
 	const day = 24 * time.Hour
@@ -291,7 +291,7 @@ func TestAJobThatAnotherScheduleBlocksLogsAWarning(t *testing.T) {
 }
 
 func TestAJobRunsOncePerPeriodWithAnyStartAndEnd(t *testing.T) {
-	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
+	client, ctx := commonCluster(t).connect(t, Config{}), testContext(t)
 	run := func(start, end time.Time) (JobResult, error) {
 		return client.RunJob(ctx, Job{Name: t.Name(), Period: Period{start, end}}, func(context.Context, Run) error { return nil })
 	}

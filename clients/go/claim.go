@@ -19,12 +19,12 @@ import (
 // or belongs to another cluster. If ctx is done while the request is in flight, the ticket may be spent, in which case
 // the client releases the lock.
 func (c *Client) Claim(ctx context.Context, ticket string, given ...Option) (*Guard, error) {
-	return c.claim(ctx, ticket, options{}.with(c, given))
+	return c.claim(ctx, ticket, options{}.withDefaults(c, given))
 }
 
 // DoClaim is like [Client.Do], but acquires the lock as [Client.Claim] does.
 func (c *Client) DoClaim(ctx context.Context, ticket string, work func(context.Context, *Guard) error, given ...Option) error {
-	guard, err := c.claim(ctx, ticket, options{isSection: true}.with(c, given))
+	guard, err := c.claim(ctx, ticket, options{isSection: true}.withDefaults(c, given))
 	if err != nil {
 		return markNotStarted(err)
 	}
@@ -111,14 +111,14 @@ func (c *claim) finish(err error) {
 			delete(s.claims, l)
 			l.hasClaims = false
 		}
-		s.touch(l)
+		s.markDirty(l)
 		if c.waiter != nil {
 			c.waiter.onClaimEnded()
 		}
 	}
 }
 
-func (c *claim) refuse() {
+func (c *claim) reject() {
 	c.finish(&Error{Name: c.lock.name, Kind: ErrTicketSpent,
 		Reason: "the ticket was already used, has expired, or was cancelled by an operator"})
 }
@@ -131,7 +131,7 @@ func (l *lock) claims() []*claim { return slices.Clone(l.session.claims[l]) }
 func (l *lock) serveClaims() {
 	for _, c := range l.claims() {
 		if c.grant != l.grant {
-			c.refuse()
+			c.reject()
 		} else if !l.isFlushing {
 			c.hold = &hold{isClaimed: true}
 			c.hold.use(l, Exclusive, c.options.caching)
@@ -155,14 +155,14 @@ func (l *lock) claim() *request {
 			}
 		case wire.AlreadyHeld:
 			// Releasing the grant confirms its forced release, after which the claim is resent.
-			l.toRelease = outcome.Token
+			l.tokenToRelease = outcome.Token
 		case wire.Denied, wire.LimitReached:
 			c.finish(rejectionError(l.name, outcome))
 		default:
-			c.refuse()
+			c.reject()
 		}
 	})
-	r.repeated = func() *request {
+	r.buildResend = func() *request {
 		if c.nextWaitingClaim() != nil {
 			return r
 		}

@@ -20,7 +20,7 @@ type Client struct {
 	log          callQueue
 	events       events
 	lineage      lineage
-	warned       warned
+	warningTimes warningTimes
 	refusals     refusals
 	// Number of withHolder calls in progress.
 	holderLookups atomic.Int32
@@ -60,12 +60,12 @@ func Connect(ctx context.Context, config Config) (*Client, error) {
 	}
 	// fmt does not call String on unexported fields, so it could print these copies of the key if the client kept them.
 	config.Credentials = ""
-	config.line = credentials{}
+	config.parsedCredentials = credentials{}
 	c := &Client{config: config, certificates: certificates}
 	c.route.configured = config.Endpoints
 	c.lineage.staleSections = map[string][]*hold{}
 	c.lineage.tries = pendingTries{}
-	c.lineage.longWaits.logged = map[string]struct{}{}
+	c.lineage.longWaits.loggedNames = map[string]struct{}{}
 	c.context, c.cancel = context.WithCancel(context.Background())
 	if _, err := c.session(ctx, func() time.Duration { return untilDeadline(ctx, 0) }); err != nil {
 		// A newly opened session holds nothing, so the caller need not wait for it to close.
@@ -159,7 +159,7 @@ func (c *Client) open() error {
 	others := newPool(c)
 	opener := newOpener(c)
 	defer others.close()
-	others.early = opener.sendEarly
+	others.startEarlyCalls = opener.sendEarly
 	conn, err := newSearch(others, opener.greet, nil, nil).run(ctx)
 	if err != nil {
 		return err

@@ -20,7 +20,7 @@ var errClosed error = &Error{Kind: ErrClosed}
 // expires.
 func (s *session) close() error {
 	s.enter()
-	s.refuseUsers(errClosed)
+	s.rejectUsers(errClosed)
 	waited := min(s.lease.length, workWaitMax)
 	limit := s.now.mono + waited
 	if s.flushers == 0 {
@@ -30,13 +30,13 @@ func (s *session) close() error {
 	err := s.flushAll()
 	if err == nil {
 		// Hooks may have started work that outlives them.
-		s.refusesHooks = true
-		s.refuseUsers(errClosed)
+		s.rejectsHooks = true
+		s.rejectUsers(errClosed)
 		s.adoptUsersOfHooks()
 		s.stopUsers(limit)
 		err = s.flushAll()
 	}
-	if h := s.firstNonHookHold(isSection); err == nil && h != nil && s.ended == nil {
+	if h := s.firstNonHookHold(isSection); err == nil && h != nil && s.endCause == nil {
 		s.releaseUnused()
 		err = &Error{Name: h.name, Kind: ErrInUse,
 			Reason: fmt.Sprintf("a critical section was still running %v after Close was called; its lock will be "+
@@ -92,7 +92,7 @@ func (s *session) firstNonHookHold(selects func(*hold) bool) *hold {
 // waitUntil returns false if the session ends or the monotonic deadline limit passes before isDone returns true.
 func (s *session) waitUntil(limit time.Duration, isDone func() bool) bool {
 	for !isDone() {
-		if s.ended != nil || s.now.mono >= limit {
+		if s.endCause != nil || s.now.mono >= limit {
 			return false
 		}
 		s.stepped.Wait()
@@ -118,7 +118,7 @@ func (s *session) stopUsers(limit time.Duration) {
 	s.releaseWhenUnused(s.grantsToFlush())
 	// Invalid holds cannot extend their guarantees, so this deadline is never reached (L28).
 	s.waitUntil(s.now.mono+2*s.lease.length, func() bool {
-		return s.firstNonHookHold(func(h *hold) bool { return !h.isSection && h.guaranteed > s.now.mono }) == nil
+		return s.firstNonHookHold(func(h *hold) bool { return !h.isSection && h.guaranteedUntil > s.now.mono }) == nil
 	})
 }
 
@@ -144,7 +144,7 @@ func (s *session) grantsToFlush() map[*lock]*grant {
 func (s *session) releaseWhenUnused(grants map[*lock]*grant) {
 	for l, g := range grants {
 		g.isSpent = true
-		s.touch(l)
+		s.markDirty(l)
 	}
 	s.settle()
 }
@@ -182,7 +182,7 @@ func (s *session) releaseUnused() {
 	}
 	s.releaseWhenUnused(grants)
 	s.waitUntil(s.now.mono+s.timeout(answerWait), func() bool {
-		return !s.outbox.hasDue() && s.outbox.floor() > s.outbox.last
+		return !s.outbox.hasDue() && s.outbox.floor() > s.outbox.lastNumber
 	})
 }
 
@@ -192,7 +192,7 @@ func init() {
 		s := client.(*Client).current.Load()
 		s.enter()
 		defer s.mu.Unlock()
-		s.lease.lead += s.lease.left(s.now)
+		s.lease.wallClockLead += s.lease.remaining(s.now)
 	}
 }
 
@@ -208,7 +208,7 @@ func (c *Client) loseSession(ctx context.Context) error {
 	others := newPool(c)
 	defer others.close()
 	closeAtPrimary := func(conn *wire.Conn) error {
-		err := s.prove(conn)
+		err := s.sendAttach(conn)
 		if err == nil {
 			_, err = wire.Do(ctx, conn, wire.Close(s.id))
 		}

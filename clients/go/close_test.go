@@ -25,10 +25,10 @@ func TestC5CloseWaitsForWorkThatOutlivesTheHookThatStartedIt(t *testing.T) {
 	use(t, client, name)
 	closing := start(func() (any, error) { return nil, client.Close() })
 	waitUntilDone(t, <-entered)
-	expect(t, errorOf(other.Semaphore(name, 1).TryAcquire(limited(t))), ErrInUse, "")
+	expect(t, errorOf(other.Semaphore(name, 1).TryAcquire(testContext(t))), ErrInUse, "")
 	close(stops)
 	must(closing.get())(t)
-	must(other.Semaphore(name, 1).Acquire(limited(t)))(t)
+	must(other.Semaphore(name, 1).Acquire(testContext(t)))(t)
 }
 
 func TestCloseEndsAGuardThatAnEarlierHookHasKept(t *testing.T) {
@@ -55,14 +55,14 @@ func TestCloseEndsAGuardThatAnEarlierHookHasKept(t *testing.T) {
 // Otherwise, a release between the two steps would let the next acquisition reuse the token (C3).
 func TestFenceReadsTheTokenBeforeItChecksTheGuard(t *testing.T) {
 	client := commonCluster(t).connect(t, Config{})
-	guard := must(client.Acquire(limited(t), t.Name()))(t)
+	guard := must(client.Acquire(testContext(t), t.Name()))(t)
 	check(t, guard.Release())
 	expect(t, errorOf(guard.presentedRows()), ErrReleased, "")
-	equal(t, guard.isSeen, true)
+	equal(t, guard.isTokenRead, true)
 }
 
 func TestC5CloseInsideWorkWaitsOnlyForOtherWork(t *testing.T) {
-	c, name, ctx := commonCluster(t), t.Name(), limited(t)
+	c, name, ctx := commonCluster(t), t.Name(), testContext(t)
 	client, other := c.connect(t, Config{Lease: time.Hour}), c.connect(t, Config{})
 	otherWork, stop := startBlockedWork(t, client, name+"/other")
 	var closeError error
@@ -85,7 +85,7 @@ func TestC5CloseInsideWorkWaitsOnlyForOtherWork(t *testing.T) {
 
 func TestC5WorkCanCallCloseWhileAnotherCloseWaitsForIt(t *testing.T) {
 	client := commonCluster(t).connect(t, Config{Lease: time.Hour})
-	expect(t, client.Do(limited(t), t.Name(), func(ctx context.Context, _ *Guard) error {
+	expect(t, client.Do(testContext(t), t.Name(), func(ctx context.Context, _ *Guard) error {
 		go client.Close()
 		waitUntilDone(t, ctx)
 		check(t, client.Close())

@@ -53,7 +53,7 @@ func shortOrLong[T any](short, long T) T {
 	return short
 }
 
-func serverProgram() string {
+func serverBinary() string {
 	return os.Getenv("PLUMERIA_SERVER")
 }
 
@@ -124,7 +124,7 @@ func (c *cluster) start(member int) error {
 	for i, endpoint := range c.endpoints {
 		list = append(list, fmt.Sprint(i+1, "=", endpoint))
 	}
-	process := exec.Command(serverProgram(), "--id", fmt.Sprint(member+1), "--cluster", strings.Join(list, ","),
+	process := exec.Command(serverBinary(), "--id", fmt.Sprint(member+1), "--cluster", strings.Join(list, ","),
 		"--data-dir", filepath.Join(c.directory, fmt.Sprint(member)), "--log-mib=4", "--allow-volatile", "--auto-init")
 	if c.flags != nil {
 		process.Args = append(process.Args, c.flags(member)...)
@@ -174,7 +174,7 @@ func (c *cluster) connect(t testing.TB, config Config) *Client {
 	if config.Logf == nil {
 		config.Logf = func(string, ...any) {}
 	}
-	client := must(Connect(limited(t), config))(t)
+	client := must(Connect(testContext(t), config))(t)
 	t.Cleanup(func() {
 		if c != common.cluster {
 			// The members may have stopped, and their locks end with the test.
@@ -246,14 +246,14 @@ func equal[T any](t *testing.T, got, want T) {
 	}
 }
 
-func rises(t *testing.T, earlier, later uint64) {
+func expectIncrease(t *testing.T, earlier, later uint64) {
 	t.Helper()
 	if later <= earlier {
 		t.Fatalf("token %d follows %d", later, earlier)
 	}
 }
 
-func limited(t testing.TB) context.Context { return within(t, deadline) }
+func testContext(t testing.TB) context.Context { return within(t, deadline) }
 
 func within(t testing.TB, timeout time.Duration) context.Context {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
@@ -289,7 +289,7 @@ func waitForLockState(t *testing.T, client *Client, name string, holders, waiter
 	t.Helper()
 	eventually(t, fmt.Sprintf("%d holders and %d waiters of %s", holders, waiters, name), func() bool {
 		var err error
-		state, err = client.Inspect(limited(t), name)
+		state, err = client.Inspect(testContext(t), name)
 		return err == nil && len(state.Holders) == holders && len(state.Waiters) == waiters
 	})
 	return state
@@ -305,7 +305,7 @@ func waitForLocalWaiters(t *testing.T, client *Client, name string, count int) {
 // use acquires and releases a lock, and returns the token, which the client does not count as read.
 func use(t *testing.T, client *Client, name string, options ...Option) uint64 {
 	t.Helper()
-	guard := must(client.Acquire(limited(t), name, options...))(t)
+	guard := must(client.Acquire(testContext(t), name, options...))(t)
 	check(t, guard.Release())
 	return guard.token
 }
@@ -327,7 +327,7 @@ func start[T any](call func() (T, error)) *future[T] {
 }
 
 func acquiring(t *testing.T, client *Client, name string, options ...Option) *future[*Guard] {
-	ctx := limited(t)
+	ctx := testContext(t)
 	return start(func() (*Guard, error) { return client.Acquire(ctx, name, options...) })
 }
 

@@ -85,7 +85,7 @@ type Config struct {
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 
 	// The parsed value of Credentials or LOCK_CREDENTIALS.
-	line credentials
+	parsedCredentials credentials
 	// Whether a call may search for longer than ConnectTimeout, because the application did not set it.
 	mayOutlastConnectTimeout bool
 	// Lets tests replace the clocks.
@@ -120,7 +120,7 @@ func (c *Config) complete() error {
 		c.Caching = AlwaysCache
 	}
 	if len(os.Args) > 0 {
-		c.Name = cmp.Or(c.Name, cut(filepath.Base(os.Args[0])))
+		c.Name = cmp.Or(c.Name, sanitizeName(filepath.Base(os.Args[0])))
 	}
 	c.Caching = cmp.Or(c.Caching, HotCache)
 	c.Lease = cmp.Or(c.Lease, defaultLease)
@@ -129,10 +129,10 @@ func (c *Config) complete() error {
 	c.FlushTimeout = cmp.Or(c.FlushTimeout, 10*time.Second)
 	c.CacheLocks = cmp.Or(c.CacheLocks, 100_000)
 	c.CacheIdle = cmp.Or(c.CacheIdle, time.Hour)
-	c.TLSCert = cmp.Or(c.TLSCert, c.variable("LOCK_TLS_CERT"))
-	c.TLSKey = cmp.Or(c.TLSKey, c.variable("LOCK_TLS_KEY"))
-	c.TLSCA = cmp.Or(c.TLSCA, c.variable("LOCK_TLS_CA"))
-	c.TLSCluster = cmp.Or(c.TLSCluster, c.variable("LOCK_TLS_CLUSTER"), c.line.cluster, "plumeria")
+	c.TLSCert = cmp.Or(c.TLSCert, c.envValue("LOCK_TLS_CERT"))
+	c.TLSKey = cmp.Or(c.TLSKey, c.envValue("LOCK_TLS_KEY"))
+	c.TLSCA = cmp.Or(c.TLSCA, c.envValue("LOCK_TLS_CA"))
+	c.TLSCluster = cmp.Or(c.TLSCluster, c.envValue("LOCK_TLS_CLUSTER"), c.parsedCredentials.cluster, "plumeria")
 	if c.Dial == nil {
 		c.Dial = (&net.Dialer{Control: useAllPorts}).DialContext
 	}
@@ -158,9 +158,9 @@ func (c *Config) complete() error {
 	return c.Caching.check()
 }
 
-// variable returns an environment variable's value, stripped of what env files tend to leave around it: a byte order
+// envValue returns an environment variable's value, stripped of what env files tend to leave around it: a byte order
 // mark, whitespace and one pair of quotes.
-func variable(name string) string {
+func envValue(name string) string {
 	value := strings.TrimSpace(strings.TrimPrefix(os.Getenv(name), "\ufeff"))
 	if n := len(value); n >= 2 && value[0] == value[n-1] && (value[0] == '"' || value[0] == '\'') {
 		return strings.TrimSpace(value[1 : n-1])
@@ -168,23 +168,23 @@ func variable(name string) string {
 	return value
 }
 
-// variable ignores the environment if the application has set Credentials.
-func (c *Config) variable(name string) string {
+// envValue ignores the environment if the application has set Credentials.
+func (c *Config) envValue(name string) string {
 	if c.Credentials != "" {
 		return ""
 	}
-	return variable(name)
+	return envValue(name)
 }
 
 func (c *Config) completeCredentials() (err error) {
 	source, line := "Config.Credentials", c.Credentials
 	if line == "" {
-		source, line = "LOCK_CREDENTIALS", variable("LOCK_CREDENTIALS")
+		source, line = "LOCK_CREDENTIALS", envValue("LOCK_CREDENTIALS")
 	}
 	if line == "" || c.Credentials == testhook.Credentials {
 		return nil
 	}
-	if c.line, err = parseCredentials(line); err != nil {
+	if c.parsedCredentials, err = parseCredentials(line); err != nil {
 		return invalid("%s %v", source, err)
 	}
 	return nil
@@ -193,9 +193,9 @@ func (c *Config) completeCredentials() (err error) {
 func (c *Config) completeEndpoints() error {
 	source, list := "Endpoints", strings.Join(c.Endpoints, ",")
 	if len(c.Endpoints) == 0 {
-		source, list = "LOCK_ENDPOINTS", c.variable("LOCK_ENDPOINTS")
-		if list == "" && c.line.endpoints != "" {
-			source, list = "the credentials", c.line.endpoints
+		source, list = "LOCK_ENDPOINTS", c.envValue("LOCK_ENDPOINTS")
+		if list == "" && c.parsedCredentials.endpoints != "" {
+			source, list = "the credentials", c.parsedCredentials.endpoints
 		}
 		list = cmp.Or(list, devCluster)
 	}
@@ -206,7 +206,7 @@ func (c *Config) completeEndpoints() error {
 			shown := strconv.Quote(c.Endpoints[i])
 			// A password can contain commas, so the invalid item may look harmless on its own.
 			if looksLikeSecret(list) || looksLikeSecret(c.Endpoints[i]) {
-				shown, problem = hidden, "it looks like a key, a token or a password"
+				shown, problem = redactedText, "it looks like a key, a token or a password"
 			}
 			return invalid("%s in %s is not an address (%s); use HOST:PORT or unix:PATH", shown, source, problem)
 		}
@@ -254,12 +254,12 @@ type certificates struct {
 
 	mu sync.Mutex
 	// Result of the last successful read, and the state of the three files just before it.
-	last   *tls.Config
-	stamps [3]os.FileInfo
+	last      *tls.Config
+	fileInfos [3]os.FileInfo
 	// When that certificate expires.
 	expiry time.Time
 	// The most recently logged failure.
-	problem string
+	lastFailure string
 }
 
 // opaque hides text inside a function. It returns nil if text is empty.
@@ -272,22 +272,22 @@ func opaque(text string) func() []byte {
 
 // readCertificates returns nil if the client does not use TLS.
 func (c *Config) readCertificates() (*certificates, error) {
-	if c.TLSCert == "" && c.TLSKey == "" && c.TLSCA == "" && c.line == (credentials{}) {
+	if c.TLSCert == "" && c.TLSKey == "" && c.TLSCA == "" && c.parsedCredentials == (credentials{}) {
 		return nil, nil
 	}
 	// Every handshake error would include the name. A DNS label is limited to 63 bytes.
 	if len(c.TLSCluster) > nameMaxBytes {
 		return nil, tooLong("TLSCluster (LOCK_TLS_CLUSTER)", c.TLSCluster, nameMaxBytes)
 	} else if looksLikeSecret(c.TLSCluster) && (len(c.TLSCluster) > 63 || strings.ContainsAny(c.TLSCluster, "+/=:")) {
-		return nil, invalid("TLSCluster (LOCK_TLS_CLUSTER) must be a cluster name, not %s", hidden)
+		return nil, invalid("TLSCluster (LOCK_TLS_CLUSTER) must be a cluster name, not %s", redactedText)
 	}
 	files := &certificates{cert: c.TLSCert, key: c.TLSKey, ca: c.TLSCA, cluster: c.TLSCluster}
 	names := []string{"TLSCert (LOCK_TLS_CERT)", "TLSKey (LOCK_TLS_KEY)", "TLSCA (LOCK_TLS_CA)"}
 	if c.TLSCert == "" && c.TLSKey == "" {
-		files.texts[0], files.texts[1] = opaque(c.line.cert), opaque(c.line.key)
+		files.texts[0], files.texts[1] = opaque(c.parsedCredentials.cert), opaque(c.parsedCredentials.key)
 	}
 	if c.TLSCA == "" {
-		files.texts[2] = opaque(c.line.ca)
+		files.texts[2] = opaque(c.parsedCredentials.ca)
 	}
 	var err error
 	for i, path := range []*string{&files.cert, &files.key, &files.ca} {
@@ -306,7 +306,7 @@ func (c *Config) readCertificates() (*certificates, error) {
 			return nil, invalid("%s: %v", names[i], err)
 		}
 	}
-	files.stamps = files.stat()
+	files.fileInfos = files.stat()
 	if files.last, err = files.read(); err != nil {
 		return nil, invalid("%v", err)
 	}
@@ -323,7 +323,7 @@ func (c *certificates) current(logf func(string, ...any)) *tls.Config {
 	stamps := c.stat()
 	isSame := time.Now().Before(c.expiry)
 	for i, now := range stamps {
-		old := c.stamps[i]
+		old := c.fileInfos[i]
 		isSame = isSame && (c.texts[i] != nil ||
 			os.SameFile(old, now) && old.Size() == now.Size() && old.ModTime().Equal(now.ModTime()))
 	}
@@ -331,15 +331,15 @@ func (c *certificates) current(logf func(string, ...any)) *tls.Config {
 		return c.last
 	}
 	if config, err := c.read(); err != nil {
-		if err.Error() != c.problem {
+		if err.Error() != c.lastFailure {
 			logf("plumeria: cannot reload the TLS files, so the client keeps using the previous ones until you "+
 				"fix them: %v", err)
 		}
-		c.problem = err.Error()
+		c.lastFailure = err.Error()
 	} else {
 		c.last = config
-		c.stamps = stamps
-		c.problem = ""
+		c.fileInfos = stamps
+		c.lastFailure = ""
 	}
 	return c.last
 }

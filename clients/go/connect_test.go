@@ -85,7 +85,7 @@ func welcome(code, rest string) string {
 func TestOlderMembersAreReportedImmediatelyButSkippedIfANewerOneExists(t *testing.T) {
 	c := commonCluster(t)
 	old := []string{cannedServer(t, welcome("\x00", "")), cannedServer(t, welcome("\x00", "\x0a\x00\x00\x00"))}
-	err := errorOf(Connect(limited(t), Config{Endpoints: old, ConnectTimeout: time.Hour}))
+	err := errorOf(Connect(testContext(t), Config{Endpoints: old, ConnectTimeout: time.Hour}))
 	expect(t, err, ErrTooOld,
 		old[1]+": the member runs a version older than 0.2.0 (protocol revision 10, but 11 is required); upgrade")
 	c.connect(t, Config{Endpoints: append(old, c.endpoints...)})
@@ -108,7 +108,7 @@ func TestAFailedSearchReportsEachServersResponse(t *testing.T) {
 	for endpoint := range causes {
 		config.Endpoints = append(config.Endpoints, endpoint)
 	}
-	err := errorOf(Connect(limited(t), config))
+	err := errorOf(Connect(testContext(t), config))
 	for endpoint, cause := range causes {
 		expect(t, err, ErrUnavailable, endpoint+": "+cause)
 	}
@@ -133,7 +133,7 @@ func TestASearchTimeoutDoesNotHideTheLastResponse(t *testing.T) {
 func TestTLSAndAccessRules(t *testing.T) {
 	own, foreign := t.TempDir(), t.TempDir()
 	for _, directory := range []string{own, foreign} {
-		check(t, exec.Command(serverProgram(), "certs", directory, "--member=1", "--client=app").Run())
+		check(t, exec.Command(serverBinary(), "certs", directory, "--member=1", "--client=app").Run())
 	}
 	rules := filepath.Join(own, "rules.toml")
 	check(t, os.WriteFile(rules, []byte("[[rule]]\nclient = 'app'\nprefix = 'app/'\nmay = ['acquire']\n"), 0o600))
@@ -144,7 +144,7 @@ func TestTLSAndAccessRules(t *testing.T) {
 	with := func(pair, ca string) Config {
 		return Config{Endpoints: c.endpoints, TLSCert: pair + "/app.crt", TLSKey: pair + "/app.key", TLSCA: ca + "/ca.crt"}
 	}
-	client, ctx := c.connect(t, with(own, own)), limited(t)
+	client, ctx := c.connect(t, with(own, own)), testContext(t)
 	guard := must(client.Acquire(ctx, "app/a"))(t)
 	expect(t, errorOf(client.Acquire(ctx, "other")), ErrDenied, "app")
 	expect(t, errorOf(client.AcquireAll(ctx, map[string]Mode{"app/b": Shared, "other": Shared})), ErrDenied, "")
@@ -172,7 +172,7 @@ func TestTLSAndAccessRules(t *testing.T) {
 func TestALockLostAfterACAChangeReportsTheRejection(t *testing.T) {
 	own, foreign := t.TempDir(), t.TempDir()
 	for _, directory := range []string{own, foreign} {
-		check(t, exec.Command(serverProgram(), "certs", directory, "--member=1", "--client=app").Run())
+		check(t, exec.Command(serverBinary(), "certs", directory, "--member=1", "--client=app").Run())
 	}
 	c := ownCluster(t, 1, func(int) []string {
 		return []string{"--tls-cert", own + "/member-1.crt", "--tls-key", own + "/member-1.key", "--tls-ca", own + "/ca.crt"}
@@ -181,7 +181,7 @@ func TestALockLostAfterACAChangeReportsTheRejection(t *testing.T) {
 	check(t, os.WriteFile(clientCA, must(os.ReadFile(own+"/ca.crt"))(t), 0o600))
 	client := c.connect(t, Config{Endpoints: c.endpoints, Lease: 8 * time.Second,
 		TLSCert: own + "/app.crt", TLSKey: own + "/app.key", TLSCA: clientCA})
-	guard := must(client.Acquire(limited(t), "a"))(t)
+	guard := must(client.Acquire(testContext(t), "a"))(t)
 	c.kill(0)
 	for _, name := range []string{"/member-1.crt", "/member-1.key", "/ca.crt"} {
 		check(t, os.Rename(foreign+name, own+name))
@@ -195,10 +195,10 @@ func TestALockLostAfterACAChangeReportsTheRejection(t *testing.T) {
 func TestATLSClientReportsAServerWithoutTLS(t *testing.T) {
 	c, directory := commonCluster(t), t.TempDir()
 	c.connect(t, Config{})
-	check(t, exec.Command(serverProgram(), "certs", directory, "--client=app").Run())
+	check(t, exec.Command(serverBinary(), "certs", directory, "--client=app").Run())
 	config := Config{Endpoints: c.endpoints, TLSCert: directory + "/app.crt", TLSKey: directory + "/app.key",
 		TLSCA: directory + "/ca.crt", ConnectTimeout: 2 * time.Second}
-	expect(t, errorOf(Connect(limited(t), config)), ErrUnavailable, "closed during the TLS handshake")
+	expect(t, errorOf(Connect(testContext(t), config)), ErrUnavailable, "closed during the TLS handshake")
 }
 
 // This test is not parallel, so it sees only its own goroutines.
@@ -210,7 +210,7 @@ func TestAClosedClientLeavesNoGoroutine(t *testing.T) {
 	watch := client.Watch("")
 	expectEvents(t, watch, EventState)
 	watch.Next(within(t, time.Millisecond))
-	must(client.Acquire(limited(t), "lock"))(t).Context()
+	must(client.Acquire(testContext(t), "lock"))(t).Context()
 	equal(t, waitForLockState(t, client, "lock", 1, 0).Holders[0].Client, strings.Repeat("é", 127))
 	check(t, client.Close())
 	eventually(t, "the end of the goroutines", func() bool { return runtime.NumGoroutine() <= before })
@@ -218,7 +218,7 @@ func TestAClosedClientLeavesNoGoroutine(t *testing.T) {
 
 func TestTLSAcceptsAnUnderscoreInTheClusterNameAndReportsAMismatchedKey(t *testing.T) {
 	files := t.TempDir()
-	check(t, exec.Command(serverProgram(), "certs", files, "--name=my_cluster", "--member=1", "--client=app").Run())
+	check(t, exec.Command(serverBinary(), "certs", files, "--name=my_cluster", "--member=1", "--client=app").Run())
 	c := ownCluster(t, 1, func(int) []string {
 		return []string{"--name=my_cluster", "--tls-cert", files + "/member-1.crt", "--tls-key", files + "/member-1.key",
 			"--tls-ca", files + "/ca.crt"}
@@ -227,7 +227,7 @@ func TestTLSAcceptsAnUnderscoreInTheClusterNameAndReportsAMismatchedKey(t *testi
 		TLSCert: files + "/app.crt", TLSKey: files + "/app.key", TLSCA: files + "/ca.crt"}
 	use(t, c.connect(t, config), "lock")
 	config.TLSKey = files + "/member-1.key"
-	expect(t, errorOf(Connect(limited(t), config)), ErrInvalid, `member-1.key" does not match the certificate`)
+	expect(t, errorOf(Connect(testContext(t), config)), ErrInvalid, `member-1.key" does not match the certificate`)
 }
 
 func TestALockSurvivesAMembersNameResolvingToANewAddress(t *testing.T) {
@@ -241,7 +241,7 @@ func TestALockSurvivesAMembersNameResolvingToANewAddress(t *testing.T) {
 		return new(net.Dialer).DialContext(ctx, kind, name)
 	}
 	client := c.connect(t, Config{Endpoints: []string{"member.test:7101"}, Lease: time.Hour, Dial: resolve})
-	guard := must(client.Acquire(limited(t), "lock"))(t)
+	guard := must(client.Acquire(testContext(t), "lock"))(t)
 	c.kill(0)
 	// Each cluster has a range of ten ports.
 	moved := strings.TrimSuffix(c.endpoints[0], "0") + "9"

@@ -41,7 +41,7 @@ func (l *lines) await(t *testing.T, text string) {
 // readToken acquires a lock exclusively, and reads its token before releasing it.
 func readToken(t *testing.T, client *Client, name string, options ...Option) uint64 {
 	t.Helper()
-	guard := must(client.Acquire(limited(t), name, options...))(t)
+	guard := must(client.Acquire(testContext(t), name, options...))(t)
 	defer guard.Release()
 	return guard.Token()
 }
@@ -51,7 +51,7 @@ func TestC3OnlyAcquisitionsWithAlwaysCacheShareAToken(t *testing.T) {
 	for _, later := range [][]Option{nil, {NeverCache}} {
 		explicit := readToken(t, client, name, AlwaysCache)
 		equal(t, readToken(t, client, name, AlwaysCache), explicit)
-		rises(t, explicit, readToken(t, client, name, later...))
+		expectIncrease(t, explicit, readToken(t, client, name, later...))
 	}
 }
 
@@ -60,7 +60,7 @@ func TestC4AClientMovesToARestoredClusterOnlyAfterItsLease(t *testing.T) {
 	var log lines
 	var clock shiftedClock
 	client := c.connect(t, Config{Lease: time.Hour, Logf: log.logf, clock: clock.read})
-	guard := must(client.Acquire(limited(t), "lock"))(t)
+	guard := must(client.Acquire(testContext(t), "lock"))(t)
 	watch := client.WatchLock("lock")
 	expectEvents(t, watch, EventState)
 	c.restore(t, guard.Token())
@@ -73,7 +73,7 @@ func TestC4AClientMovesToARestoredClusterOnlyAfterItsLease(t *testing.T) {
 	use(t, client, "other")
 	expect(t, guard.Err(), ErrLost, "")
 	log.await(t, "the client has switched")
-	for must(watch.Next(limited(t)))(t).Kind != EventState {
+	for must(watch.Next(testContext(t)))(t).Kind != EventState {
 	}
 	equal(t, len(watch.Locks()), 0)
 }
@@ -106,7 +106,7 @@ func TestC5CloseLeavesOnlyTheLockOfStuckWorkAsACrashWould(t *testing.T) {
 	ctx, stop := startBlockedWork(t, one, name)
 	defer stop()
 	use(t, one, name+"/cached")
-	must(one.Semaphore(name, 1).Acquire(limited(t)))(t)
+	must(one.Semaphore(name, 1).Acquire(testContext(t)))(t)
 	closing := start(func() (any, error) { return nil, one.Close() })
 	waitUntilDone(t, ctx)
 	ctx.Err()
@@ -115,7 +115,7 @@ func TestC5CloseLeavesOnlyTheLockOfStuckWorkAsACrashWould(t *testing.T) {
 	expect(t, errorOf(closing.get()), ErrInUse, "still running 15 s after Close")
 
 	use(t, other, name+"/cached")
-	must(other.Semaphore(name, 1).Acquire(limited(t)))(t)
+	must(other.Semaphore(name, 1).Acquire(testContext(t)))(t)
 	waitForLockState(t, other, name, 1, 0)
 	_, isStuckFlushed := flushed.Load(name)
 	_, isCachedFlushed := flushed.Load(name + "/cached")
@@ -125,7 +125,7 @@ func TestC5CloseLeavesOnlyTheLockOfStuckWorkAsACrashWould(t *testing.T) {
 func TestC6AShortWaitWithoutAnAnswerIsNotReportedAsInUse(t *testing.T) {
 	c := ownCluster(t, 1, nil)
 	client := c.connect(t, Config{Lease: time.Hour})
-	check(t, must(client.Semaphore("pool", 1).Acquire(limited(t)))(t).Release())
+	check(t, must(client.Semaphore("pool", 1).Acquire(testContext(t)))(t).Release())
 	waitForLockState(t, client, "lock", 0, 0)
 	c.signal(0, syscall.SIGSTOP)
 	defer c.signal(0, syscall.SIGCONT)
@@ -158,7 +158,7 @@ func TestC7AbandonedWaitsAndWatchesLeakNoMemoryDuringAnOutage(t *testing.T) {
 	var n network
 	client := c.connect(t, Config{Dial: n.dial, Lease: time.Hour})
 	defer client.Close()
-	permit := must(client.Semaphore("pool", 1).Acquire(limited(t)))(t)
+	permit := must(client.Semaphore("pool", 1).Acquire(testContext(t)))(t)
 	watches := make([]*Watch, 100)
 	for i := range watches {
 		watches[i] = client.WatchLock("lock")
@@ -230,7 +230,7 @@ func TestHooksThatAcquireAnotherLockFinishOnRevokeAndOnClose(t *testing.T) {
 			for i := range 64 {
 				locks[fmt.Sprint(name, i)] = Exclusive
 			}
-			check(t, must(client.AcquireAll(limited(t), locks))(t).Release())
+			check(t, must(client.AcquireAll(testContext(t), locks))(t).Release())
 			use(t, client, name+"/log")
 
 			ctx := within(t, deadline/2)
@@ -305,12 +305,12 @@ func TestALockLossIsNotACancellationAndIncludesTheWorksError(t *testing.T) {
 			return &fs.PathError{Op: "write", Path: "orders", Err: ctx.Err()}
 		})
 	}
-	err := lose(limited(t), func() {})
+	err := lose(testContext(t), func() {})
 	expect(t, err, ErrLost, "write orders")
 	var ofWork *fs.PathError
 	equal(t, fmt.Sprint(errors.Is(err, context.Canceled), errors.As(err, &ofWork)), "false true")
 
-	ctx, cancel := context.WithCancel(limited(t))
+	ctx, cancel := context.WithCancel(testContext(t))
 	err = lose(ctx, cancel)
 	expect(t, err, ErrLost, "")
 	expect(t, err, context.Canceled, "")

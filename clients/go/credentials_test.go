@@ -20,7 +20,8 @@ func TestEachCredentialsExampleGivesItsExpectedResult(t *testing.T) {
 		config := Config{Credentials: strings.NewReplacer("<CR>", "\r", "<LF>", "\n").Replace(text)}
 		err := config.complete()
 		want := credentials{"locks.example.org:7121", "shop", "CA\n", "CERT\n", "KEY\n"}
-		if result == "valid" && (err != nil || config.line != want || config.Endpoints[0] != want.endpoints) ||
+		if result == "valid" && (err != nil || config.parsedCredentials != want ||
+			config.Endpoints[0] != want.endpoints) ||
 			result != "valid" && (err == nil || !strings.Contains(err.Error(), result)) {
 			t.Errorf("%s: %v", row, err)
 		}

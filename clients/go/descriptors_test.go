@@ -11,7 +11,7 @@ import (
 
 // budgetWithRoom returns a budget that is not recounted during the test.
 func budgetWithRoom(room int) *descriptorBudget {
-	return &descriptorBudget{room: room, expires: time.Now().Add(time.Hour)}
+	return &descriptorBudget{room: room, recountAt: time.Now().Add(time.Hour)}
 }
 
 func TestEachDescriptorIsTakenOrGivenBackOnlyOnce(t *testing.T) {
@@ -42,10 +42,10 @@ func TestL32OnlySpareDialsFailWhileTheProcessIsShortOfDescriptors(t *testing.T) 
 	p := newPool(client)
 	defer p.close()
 	p.startDial("member:1", wire.NewMemberSet([]uint64{1}), deadline)
-	equal(t, p.next(limited(t), never, nil).err, errShortOfDescriptors)
+	equal(t, p.next(testContext(t), never, nil).err, errShortOfDescriptors)
 
 	p.startDial("member:1", 0, deadline)
-	needed := p.next(limited(t), never, nil)
+	needed := p.next(testContext(t), never, nil)
 	check(t, needed.err)
 	needed.dial.discard()
 }
@@ -61,7 +61,7 @@ func TestL32AClientClosesItsSparesWhenTheProcessRunsShortOfDescriptors(t *testin
 
 	budget.mu.Lock()
 	room.Store(-100)
-	budget.expires = time.Time{}
+	budget.recountAt = time.Time{}
 	budget.mu.Unlock()
 	eventually(t, "the end of the spares", func() bool { return d.countOpen() == 1 })
 	use(t, client, "later")

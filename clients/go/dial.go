@@ -19,14 +19,14 @@ type dial struct {
 	// The members that may accept the connection. Zero unless the dial is for a spare connection.
 	wanted wire.MemberSet
 	// When the dial's latest turn began, or nil while it is waiting for one.
-	began  atomic.Pointer[time.Time]
-	cancel context.CancelFunc
+	turnBeganAt atomic.Pointer[time.Time]
+	cancel      context.CancelFunc
 	// The result of a successful dial.
 	conn *wire.Conn
 }
 
-// welcomes maps each address to the time.Time at which it last welcomed any client in this process.
-var welcomes sync.Map
+// lastWelcomeTimes maps each address to the time.Time at which it last welcomed any client in this process.
+var lastWelcomeTimes sync.Map
 
 // startDial dials a member, which must belong to the client's own cluster (C4). The timeout limits the TCP connect.
 func (p *pool) startDial(endpoint string, wanted wire.MemberSet, timeout time.Duration) *dial {
@@ -50,12 +50,12 @@ func (p *pool) startDial(endpoint string, wanted wire.MemberSet, timeout time.Du
 
 func (d *dial) run(ctx context.Context, p *pool, timeout time.Duration) (*wire.Conn, error) {
 	c := p.client
-	queue := &handshakeTurns.arriving
+	queue := &handshakeTurns.connecting
 	latest := time.Time{}
 	if d.wanted != 0 {
 		queue = &handshakeTurns.spare
 	} else if s := c.current.Load(); s != nil {
-		queue = &handshakeTurns.returning
+		queue = &handshakeTurns.reconnecting
 		latest = dialDeadline(s)
 	}
 	if err := handshakeTurns.awaitStart(ctx, queue, latest); err != nil {
@@ -65,7 +65,7 @@ func (d *dial) run(ctx context.Context, p *pool, timeout time.Duration) (*wire.C
 		return nil, errShortOfDescriptors
 	}
 	began := time.Now()
-	d.began.Store(&began)
+	d.turnBeganAt.Store(&began)
 	// An unanswered TCP connect has no queue position to lose, and the OS retries it less and less often.
 	connect := func(ctx context.Context, network, address string) (net.Conn, error) {
 		ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -74,7 +74,7 @@ func (d *dial) run(ctx context.Context, p *pool, timeout time.Duration) (*wire.C
 	}
 	ctx, cancel := context.WithTimeout(ctx, max(timeout, welcomeTimeout(c.config.Lease)))
 	defer cancel()
-	conn, err := handshakeTurns.dial(ctx, connect, d, c.certificates.current(c.warn), p.early)
+	conn, err := handshakeTurns.dial(ctx, connect, d, c.certificates.current(c.warn), p.startEarlyCalls)
 	if err != nil {
 		return nil, err
 	}
@@ -82,7 +82,7 @@ func (d *dial) run(ctx context.Context, p *pool, timeout time.Duration) (*wire.C
 		conn.Close(err)
 		return nil, err
 	}
-	welcomes.Store(d.endpoint, time.Now())
+	lastWelcomeTimes.Store(d.endpoint, time.Now())
 	// A late welcome reflects the member's backlog, not network latency.
 	c.route.onDialled(min(time.Since(began), timeout))
 	return conn, nil
@@ -91,7 +91,7 @@ func (d *dial) run(ctx context.Context, p *pool, timeout time.Duration) (*wire.C
 // age returns how long the dial has waited for the member. It excludes waiting for a turn, because that delay is local
 // and another dial would only add to it.
 func (d *dial) age() time.Duration {
-	if began := d.began.Load(); began != nil {
+	if began := d.turnBeganAt.Load(); began != nil {
 		return time.Since(*began)
 	}
 	return 0
@@ -99,7 +99,7 @@ func (d *dial) age() time.Duration {
 
 // silence is like age, but an address that welcomes other clients of the process is busy, not silent.
 func (d *dial) silence() time.Duration {
-	if welcomed, isKnown := welcomes.Load(d.endpoint); isKnown {
+	if welcomed, isKnown := lastWelcomeTimes.Load(d.endpoint); isKnown {
 		return min(d.age(), time.Since(welcomed.(time.Time)))
 	}
 	return d.age()

@@ -37,7 +37,7 @@ func (h *hold) warnIfHeld() {
 	s := h.session
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if h.entry != nil && h.expiry == nil && s.ended == nil {
+	if h.entry != nil && h.maxHoldTimer == nil && s.endCause == nil {
 		s.client.warn("plumeria: the lock %q was garbage-collected without being released, so it stays held until "+
 			"the client is closed; call Release on every guard",
 			h.name)

@@ -33,7 +33,7 @@ func TestAnInvalidSettingIsReportedWithItsValue(t *testing.T) {
 }
 
 func TestAMaximumHoldWithoutAUnitShowsItsValue(t *testing.T) {
-	guard := must(commonCluster(t).connect(t, Config{}).Acquire(limited(t), t.Name(), MaxHold(60)))(t)
+	guard := must(commonCluster(t).connect(t, Config{}).Acquire(testContext(t), t.Name(), MaxHold(60)))(t)
 	waitUntilDone(t, guard.Context())
 	expect(t, guard.Err(), ErrLost, "its maximum hold time of 60 ns has expired; increase MaxHold")
 }

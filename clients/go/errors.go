@@ -62,13 +62,13 @@ type Error struct {
 	Holder *Process
 
 	// The names in a lock set, which replace Name in the message.
-	set string
+	lockSetNames string
 	// The mark showing that a job's period is done, or nil.
 	done *Mark
 	// The context error that stopped a search for the primary. It follows the kind in the message.
-	ended error
+	contextError error
 	// An additional error that this one matches.
-	also error
+	alsoMatches error
 	// The error returned by the application's work, or the details of a refusal. This error matches it too.
 	inner error
 	// Whether the application cancelled the work. If not, any cancellation was caused by losing the lock.
@@ -84,8 +84,8 @@ func (e *Error) Error() string {
 		return fmt.Sprintf("plumeria: %q is %s", e.Name, state)
 	}
 	parts := []string{"plumeria"}
-	if e.set != "" {
-		parts = append(parts, e.set)
+	if e.lockSetNames != "" {
+		parts = append(parts, e.lockSetNames)
 	} else if e.Name != "" {
 		parts = append(parts, fmt.Sprintf("%q", e.Name))
 	}
@@ -100,7 +100,7 @@ func (e *Error) Error() string {
 
 // stateOfName returns the rest of the sentence "NAME is ...", if the error is about a name that is in use.
 func (e *Error) stateOfName() (state string, isState bool) {
-	if e.Name == "" || e.set != "" {
+	if e.Name == "" || e.lockSetNames != "" {
 		return "", false
 	} else if e.Kind == ErrInUse && e.Reason == "" {
 		return "in use; retry later, or wait for it", true
@@ -124,8 +124,8 @@ func (e *Error) kindText() string {
 		return "the lock is lost"
 	case e.Kind == ErrReleased:
 		return "the lock was released"
-	case e.ended != nil:
-		return fmt.Sprintf("%v (%v)", e.Kind, e.ended)
+	case e.contextError != nil:
+		return fmt.Sprintf("%v (%v)", e.Kind, e.contextError)
 	}
 	return e.Kind.Error()
 }
@@ -154,7 +154,7 @@ func (e *Error) Is(target error) bool {
 	} else if e.Kind == ErrLost && target == context.Canceled && !e.isCancelled {
 		return false
 	}
-	return e.also != nil && errors.Is(e.also, target) || e.inner != nil && errors.Is(e.inner, target)
+	return e.alsoMatches != nil && errors.Is(e.alsoMatches, target) || e.inner != nil && errors.Is(e.inner, target)
 }
 
 // As lets [errors.As] find the error returned by work that was interrupted by a lost lock.

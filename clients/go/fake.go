@@ -17,7 +17,7 @@ func fakeGuard(name string, token uint64) (guard any, lose func(), err error) {
 	c := &Client{config: Config{clock: func() instant { return instant{} }}}
 	s := newSession(c, 0, wire.Uint128{}, lease{length: 15 * time.Second})
 	s.timer.Stop()
-	if s.isFake, s.hasAnyToken = true, token == testhook.AnyToken; s.hasAnyToken {
+	if s.isFake, s.passesEveryFence = true, token == testhook.AnyToken; s.passesEveryFence {
 		token = 1
 	}
 	l := s.lock(name)

@@ -17,18 +17,18 @@ func TestL10GuardsEndWhileTheServerIsPausedAndTheSessionResumesWithItsCache(t *t
 	defer stop()
 	client := c.connect(t, Config{Lease: 2 * time.Second, OnRevoke: hook})
 	cached := use(t, client, "cached")
-	guard := must(client.Acquire(limited(t), "used"))(t)
+	guard := must(client.Acquire(testContext(t), "used"))(t)
 	use(t, client, "flushing", NeverCache)
 	flush := next()
 	watch := client.WatchLock("other")
-	equal(t, must(watch.Next(limited(t)))(t).Kind, EventState)
+	equal(t, must(watch.Next(testContext(t)))(t).Kind, EventState)
 
 	c.signal(0, syscall.SIGSTOP)
 	waitUntilDone(t, guard.Context())
 	waitUntilDone(t, flush.ctx)
 	equal(t, flush.ValidFor(), 0)
 	flush.result <- nil
-	equal(t, must(watch.Next(limited(t)))(t).Kind, EventSilent)
+	equal(t, must(watch.Next(testContext(t)))(t).Kind, EventSilent)
 	err := errorOf(client.Acquire(within(t, 300*time.Millisecond), "cached"))
 	expect(t, err, context.DeadlineExceeded, "")
 	expect(t, err, ErrUnavailable, "")
@@ -43,8 +43,8 @@ func TestL10GuardsEndWhileTheServerIsPausedAndTheSessionResumesWithItsCache(t *t
 	first, second := next(), next()
 	equal(t, first.Token+second.Token, flush.Token+guard.Token())
 	stop()
-	rises(t, guard.Token(), use(t, client, "used"))
-	for must(watch.Next(limited(t)))(t).Kind != EventResumed {
+	expectIncrease(t, guard.Token(), use(t, client, "used"))
+	for must(watch.Next(testContext(t)))(t).Kind != EventResumed {
 	}
 }
 
@@ -59,7 +59,7 @@ func (c *shiftedClock) read() instant {
 func TestL9AGuardIsInvalidImmediatelyAfterTheMachineWakesFromSleep(t *testing.T) {
 	var clock shiftedClock
 	client := commonCluster(t).connect(t, Config{Lease: time.Hour, clock: clock.read})
-	guard := must(client.Acquire(limited(t), t.Name()))(t)
+	guard := must(client.Acquire(testContext(t), t.Name()))(t)
 	ctx := guard.Context()
 	clock.wall.Store(int64(5 * time.Minute))
 	check(t, ctx.Err())
@@ -70,19 +70,19 @@ func TestL9AGuardIsInvalidImmediatelyAfterTheMachineWakesFromSleep(t *testing.T)
 	equal(t, err != nil, true)
 	expect(t, guard.Release(), ErrLost, "")
 	// The lease resumes immediately, without waiting for the next regular keep-alive.
-	rises(t, guard.Token(), use(t, client, t.Name()))
+	expectIncrease(t, guard.Token(), use(t, client, t.Name()))
 }
 
 func TestL28AfterAWallClockStepALockIsKeptForTheReportedTime(t *testing.T) {
 	c, name := commonCluster(t), t.Name()
 	var clock shiftedClock
 	one, other := c.connect(t, Config{Lease: 4 * time.Second, clock: clock.read}), c.connect(t, Config{})
-	guard := must(one.Acquire(limited(t), name))(t)
+	guard := must(one.Acquire(testContext(t), name))(t)
 	guaranteed := time.Now().Add(guard.ValidFor())
 	clock.wall.Store(int64(time.Hour))
 	expect(t, guard.Err(), ErrLost, "")
 	startedAt := func(client *Client) *future[time.Time] {
-		ctx := limited(t)
+		ctx := testContext(t)
 		return start(func() (at time.Time, err error) {
 			err = client.Do(ctx, name, func(context.Context, *Guard) error {
 				at = time.Now()
@@ -111,7 +111,7 @@ func TestL2TheLeaseStartsWhenTheKeepAliveIsSent(t *testing.T) {
 	client := commonCluster(t).connect(t, Config{Lease: time.Hour, Dial: n.dial, clock: clock.read})
 	var left time.Duration
 	until(t, "a renewal", client, func(s *session) bool {
-		left = s.lease.left(s.now)
+		left = s.lease.remaining(s.now)
 		return s.link != nil && s.link.hasServed
 	})
 	if left > 49*time.Minute {
@@ -129,7 +129,7 @@ func TestL12ARevokedGrantThatTheClientDoesNotKnowIsReleased(t *testing.T) {
 	}
 	token := use(t, one, name)
 	until(t, "", one, forget)
-	rises(t, token, use(t, one, name))
+	expectIncrease(t, token, use(t, one, name))
 	until(t, "", one, forget)
 	use(t, other, name)
 }
@@ -156,7 +156,7 @@ func TestAWatchThatFindsNoRoomReportsTheLimit(t *testing.T) {
 		return answer
 	}}
 	client := commonCluster(t).connect(t, Config{Dial: n.dial})
-	expect(t, errorOf(client.Watch(t.Name()).Next(limited(t))), ErrLimit, limit)
+	expect(t, errorOf(client.Watch(t.Name()).Next(testContext(t))), ErrLimit, limit)
 }
 
 func TestACallToABusyServerIsRetriedAndALimitIsReported(t *testing.T) {
@@ -171,6 +171,6 @@ func TestACallToABusyServerIsRetriedAndALimitIsReported(t *testing.T) {
 		return answer
 	}}
 	client := commonCluster(t).connect(t, Config{Dial: n.dial})
-	expect(t, errorOf(client.Acquire(limited(t), t.Name())), ErrLimit, "full")
+	expect(t, errorOf(client.Acquire(testContext(t), t.Name())), ErrLimit, "full")
 	use(t, client, t.Name())
 }

@@ -143,7 +143,7 @@ func (h *hold) passInPostgreSQL(ctx context.Context, tx Transaction, presentatio
 	}
 	for i, row := range rows {
 		stored := fenceRow{name: row.Name, seen: row.Seen, written: row.Written}
-		if err := h.judge(presentations[i], stored); err != nil {
+		if err := h.checkAgainstRow(presentations[i], stored); err != nil {
 			return "", err
 		}
 	}
@@ -162,7 +162,7 @@ func (h *hold) passRowByRow(ctx context.Context, tx Transaction, dialect Dialect
 	for _, presentation := range presentations {
 		stored, err := dialect.raise(ctx, tx, presentation)
 		if err == nil {
-			err = h.judge(presentation, stored)
+			err = h.checkAgainstRow(presentation, stored)
 		}
 		if err != nil {
 			return err
@@ -171,9 +171,9 @@ func (h *hold) passRowByRow(ctx context.Context, tx Transaction, dialect Dialect
 	return nil
 }
 
-// judge returns an error if the stored row belongs to a different name, or contains a higher token from a conflicting
-// holder.
-func (h *hold) judge(presentation, stored fenceRow) error {
+// checkAgainstRow returns an error if the stored row belongs to a different name, or contains a higher token from a
+// conflicting holder.
+func (h *hold) checkAgainstRow(presentation, stored fenceRow) error {
 	if stored.name != presentation.name {
 		return &Error{Name: presentation.name, Kind: ErrUnsafeTransaction, Reason: fmt.Sprintf(
 			"the plumeria_fences table treats this lock name and %q as equal; "+
@@ -186,22 +186,23 @@ func (h *hold) judge(presentation, stored fenceRow) error {
 	if isReader {
 		greatest = stored.written
 	}
-	if greatest > presentation.seen && !h.session.hasAnyToken {
-		return h.refusal(presentation.name, &FenceError{Token: uint64(presentation.seen), Greatest: uint64(greatest)})
+	if greatest > presentation.seen && !h.session.passesEveryFence {
+		return h.rejectionError(presentation.name,
+			&FenceError{Token: uint64(presentation.seen), Greatest: uint64(greatest)})
 	}
 	return nil
 }
 
-// refusal builds the error for a hold that the fence has rejected. There can only be a later holder if the hold is
-// invalid.
-func (h *hold) refusal(name string, numbers *FenceError) error {
+// rejectionError builds the error for a hold that the fence has rejected. There can only be a later holder if the hold
+// is invalid.
+func (h *hold) rejectionError(name string, numbers *FenceError) error {
 	loss := h.check()
 	if errors.Is(loss, errSuspended) {
 		loss = &Error{Name: h.name, Kind: ErrLost, isPermit: h.permit != nil,
 			Reason: "another client acquired the lock during an outage"}
 	}
 	if loss != nil {
-		return &Error{Name: name, Kind: ErrStaleToken, also: loss, inner: numbers,
+		return &Error{Name: name, Kind: ErrStaleToken, alsoMatches: loss, inner: numbers,
 			Reason: "the transaction was rejected because the lock has a newer holder (" + numbers.Error() + ")"}
 	} else if h.session.isFake {
 		return &Error{Name: name, Kind: ErrTokenRegressed, inner: numbers, Reason: fmt.Sprintf(

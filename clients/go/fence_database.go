@@ -119,7 +119,7 @@ func (d Database[Tx]) attempt(ctx context.Context, h *hold, work func(context.Co
 		// In PostgreSQL, the check counts table locks, which a test's enclosing transaction may already hold.
 		_, isOfTest := d.Pool.(testhook.Savepoints)
 		if (!isOfTest || d.Dialect != PostgreSQL) && h.examinesNextTransaction(d.Dialect) {
-			return h.examine(ctx, tx, d.Dialect, tag, func() error { return work(ctx, handle) })
+			return h.runAndCheckActivity(ctx, tx, d.Dialect, tag, func() error { return work(ctx, handle) })
 		} else if err := work(ctx, handle); err != nil {
 			return err
 		}
@@ -160,11 +160,11 @@ func (d Database[Tx]) CreateTableIn(ctx context.Context, schema string) error {
 		return invalid("the schema name must not contain quotes, backslashes or $, but is %q", schema)
 	}
 	// IF NOT EXISTS alone requires the CREATE privilege, and fails if two workers race.
-	const create = "DO $$ BEGIN IF to_regclass('{schema}.plumeria_fences') IS NOT NULL THEN RETURN; END IF; " +
+	const createIfAbsent = "DO $$ BEGIN IF to_regclass('{schema}.plumeria_fences') IS NOT NULL THEN RETURN; END IF; " +
 		postgresqlCreateInSchema +
 		"; EXCEPTION WHEN unique_violation OR duplicate_table OR duplicate_object THEN NULL; END $$"
 	return d.transact(ctx, "", func(ctx context.Context, _ Tx, tx Transaction) error {
-		_, err := tx.Exec(ctx, strings.ReplaceAll(create, "{schema}", `"`+schema+`"`))
+		_, err := tx.Exec(ctx, strings.ReplaceAll(createIfAbsent, "{schema}", `"`+schema+`"`))
 		return err
 	})
 }

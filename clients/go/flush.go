@@ -12,7 +12,7 @@ import (
 
 const (
 	// Number of hooks that run concurrently: enough to overlap their waits without overloading a data store.
-	flushesAtOnce = 32
+	concurrentFlushesMax = 32
 	// The delay after a failed hook doubles with each consecutive failure.
 	flushPauseMin = 50 * time.Millisecond
 	flushPauseMax = 5 * time.Second
@@ -44,7 +44,7 @@ func (l *lock) flush(keepsShared bool) {
 	}
 	l.isFlushing = true
 	s.flushes = append(s.flushes, flush{l, l.grant, keepsShared})
-	if s.flushers < flushesAtOnce {
+	if s.flushers < concurrentFlushesMax {
 		s.flushers++
 		go s.runFlushes()
 	}
@@ -53,10 +53,10 @@ func (l *lock) flush(keepsShared bool) {
 func (l *lock) onFlushed(keepsShared bool) {
 	if keepsShared {
 		l.grant.mustDowngrade = true
-		l.grant.failures = 0
+		l.grant.hookFailures = 0
 	} else {
 		l.endTrial(false)
-		l.grant, l.toRelease = nil, l.grant.token
+		l.grant, l.tokenToRelease = nil, l.grant.token
 	}
 }
 
@@ -81,7 +81,8 @@ func (s *session) runFlushes() {
 // replaceWaitingFlushers starts more hooks if the running ones make no progress. They may be waiting for locks whose
 // own hooks are still queued, so each waiting goroutine raises the limit by one.
 func (s *session) replaceWaitingFlushers() {
-	for queued := len(s.flushes); !s.hasFlushed && queued > 0 && s.flushers < flushesAtOnce+s.waiting; queued-- {
+	flushersMax := concurrentFlushesMax + s.waitingCount
+	for queued := len(s.flushes); !s.hasFlushed && queued > 0 && s.flushers < flushersMax; queued-- {
 		s.flushers++
 		go s.runFlushes()
 	}
@@ -97,14 +98,14 @@ func (s *session) runFlush(f flush) {
 		l.isFlushing = false
 		s.settle(l)
 	}
-	if !s.isLive || l.grant != g || g.token <= l.forced {
+	if !s.isLive || l.grant != g || g.token <= l.forcedToken {
 		resume()
 		return
 	}
 	h := new(hold)
 	h.add(l, g.mode)
 	l.users++
-	s.begin(h, options{isOfHook: true, allowed: allowsNoTable})
+	s.begin(h, options{isFromHook: true, allowedWarnings: allowsNoTable})
 	revocation := &Revocation{Name: l.name, Token: g.token, Mode: g.mode, KeepsShared: f.keepsShared, hold: h}
 	s.mu.Unlock()
 
@@ -130,8 +131,8 @@ func (s *session) runFlush(f flush) {
 		return
 	}
 	s.flushError = err
-	g.failures++
-	s.after(exponentialBackoff(flushPauseMin, g.failures-1, flushPauseMax), resume)
+	g.hookFailures++
+	s.after(exponentialBackoff(flushPauseMin, g.hookFailures-1, flushPauseMax), resume)
 }
 
 // callHook needs its own goroutine, because the hook may exit it, for example through t.Fatal.
@@ -163,7 +164,7 @@ func (s *session) lockOfHook(ctx context.Context) *lock {
 // isCalledFromHook reports whether the caller is a revoke hook, given the result of lockOfHook. While the client is
 // closing, only hooks may acquire locks, so a hook that uses its own context is then recognised by its stack.
 func (s *session) isCalledFromHook(flushed *lock) bool {
-	return flushed != nil || s.refusesUsers != nil && s.flushers > 0 && isInHook()
+	return flushed != nil || s.acquireError != nil && s.flushers > 0 && isInHook()
 }
 
 func isInHook() bool {

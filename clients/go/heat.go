@@ -20,10 +20,10 @@ type heat struct {
 	// Names used in the current and previous windows.
 	current, previous map[string]struct{}
 	// Number of reacquisitions in the current series, and the total wait time of all but the first.
-	repeats int
-	waited  time.Duration
+	repeats        int
+	repeatWaitTime time.Duration
 	// Monotonic times.
-	seriesBegan, hotUntil time.Duration
+	seriesStart, hotUntil time.Duration
 }
 
 // onAcquisition records an acquisition that had to wait for a new grant, and reports whether the lock is hot.
@@ -33,14 +33,14 @@ func (h *heat) onAcquisition(name string, now, waited time.Duration) bool {
 		return false
 	}
 
-	h.waited += waited
-	age := now - h.seriesBegan
+	h.repeatWaitTime += waited
+	age := now - h.seriesStart
 	// A series may outlast the window if the client has spent at least half of its time waiting for grants.
-	isTooSlow := age > max(hotWindow, 2*h.waited)
+	isTooSlow := age > max(hotWindow, 2*h.repeatWaitTime)
 	if h.repeats == 0 || isTooSlow {
 		h.repeats = 1
-		h.waited = 0
-		h.seriesBegan = now
+		h.repeatWaitTime = 0
+		h.seriesStart = now
 	} else {
 		h.repeats++
 		if h.repeats == hotRepeats {

@@ -23,8 +23,8 @@ type hold struct {
 	firstLock  [1]*lock
 	firstGrant [1]grantAcquisition
 	// Bit i is set if locks[i] is held in shared mode.
-	shared  uint64
-	caching Caching
+	sharedMask uint64
+	caching    Caching
 	// The user is a revoke hook, or was started by one.
 	isHook bool
 	// The user is a function that the library calls, so the library knows when it finishes (C5).
@@ -39,14 +39,14 @@ type hold struct {
 	// The grant was claimed with a ticket.
 	isClaimed bool
 	// The application has read the token.
-	isSeen bool
+	isTokenRead bool
 	// A later acquisition reused the grant before the token was read.
 	isTokenReused bool
 	// The hold no longer counts as a user of its locks.
 	isRetired bool
 	// The application has seen the hold suspended, and has not confirmed it since (C14).
-	wasSeenInvalid bool
-	allowed        allowed
+	wasSeenInvalid  bool
+	allowedWarnings allowed
 	// Number of fenced transactions whose work is running. Only counted for holds with a grace period.
 	transactions int32
 	// Grace period for outages, or 0. It never changes, so it can be read without the mutex.
@@ -54,8 +54,8 @@ type hold struct {
 	// Maximum hold time, for the error message.
 	maxHold time.Duration
 	// Monotonic time at which the maximum hold time expires, and its timer. The timer is nil if there is no maximum.
-	expires time.Duration
-	expiry  *time.Timer
+	maxHoldDeadline time.Duration
+	maxHoldTimer    *time.Timer
 
 	// Why the hold has ended, or nil. It never becomes valid again (L10).
 	err error
@@ -66,7 +66,7 @@ type hold struct {
 	// The application's handle, until a cleanup is registered for it.
 	handle handle
 	// Monotonic time until which the user may rely on the grant, even if the hold is invalid (L28).
-	guaranteed time.Duration
+	guaranteedUntil time.Duration
 	// Nil without a listener, or once the acquisition has been reported.
 	observation *observation
 	// Created by the first call to Context. It is a pointer so that hold fits in the 256-byte size class.
@@ -86,7 +86,7 @@ func (h *hold) Name() string {
 // enter is like session.enter, but also invalidates the hold if its maximum hold time has expired.
 func (h *hold) enter() {
 	h.session.enter()
-	if h.expiry != nil {
+	if h.maxHoldTimer != nil {
 		h.checkMaxHold()
 	}
 }
@@ -128,7 +128,7 @@ func (h *hold) Err() error {
 	if h.isSuspended() {
 		h.wasSeenInvalid = true
 		return &Error{Name: h.name, Kind: ErrLost, isPermit: h.permit != nil, Reason: suspendedReason,
-			also: ErrUnavailable}
+			alsoMatches: ErrUnavailable}
 	}
 	return h.err
 }
@@ -142,15 +142,15 @@ func (h *hold) timeLeft() (time.Duration, error) {
 	if h.err != nil {
 		return 0, h.err
 	}
-	return h.left(), nil
+	return h.remaining(), nil
 }
 
-func (h *hold) left() time.Duration {
+func (h *hold) remaining() time.Duration {
 	s := h.session
-	if h.expiry != nil {
-		return min(s.lease.left(s.now), h.expires-s.now.mono)
+	if h.maxHoldTimer != nil {
+		return min(s.lease.remaining(s.now), h.maxHoldDeadline-s.now.mono)
 	}
-	return s.lease.left(s.now)
+	return s.lease.remaining(s.now)
 }
 
 // ValidFor returns how long no conflicting grant can be made, even if the lease is not renewed, or 0 if the guard is
@@ -164,9 +164,9 @@ func (h *hold) ValidFor() time.Duration {
 	if h.err != nil {
 		return 0
 	}
-	left := h.left()
+	left := h.remaining()
 	h.wasSeenInvalid = h.wasSeenInvalid || h.isSuspended()
-	h.guaranteed = max(h.guaranteed, s.now.mono+left)
+	h.guaranteedUntil = max(h.guaranteedUntil, s.now.mono+left)
 	return left
 }
 
@@ -187,11 +187,11 @@ func (h *hold) releaseAndWrite() error {
 	if wasUser && s.link != nil && !s.link.isStalled {
 		for _, l := range h.locks {
 			if l.isReleaseDue() {
-				writes = append(writes, l.sending.whenWritten())
+				writes = append(writes, l.outboxEntry.whenWritten())
 			}
 		}
-		if h.permit != nil && h.permit.sending.entry != nil {
-			writes = append(writes, h.permit.sending.whenWritten())
+		if h.permit != nil && h.permit.outboxEntry.entry != nil {
+			writes = append(writes, h.permit.outboxEntry.whenWritten())
 		}
 	}
 	if writes == nil {
@@ -221,30 +221,30 @@ func (h *hold) add(l *lock, mode Mode) {
 		h.locks = h.firstLock[:0]
 		h.grants = h.firstGrant[:0]
 	}
-	h.shared |= uint64(mode) << len(h.locks)
+	h.sharedMask |= uint64(mode) << len(h.locks)
 	h.locks = append(h.locks, l)
 	h.grants = append(h.grants, grantAcquisition{l.grant, l.grant.acquisitions})
 }
 
-func (h *hold) mode(position int) Mode { return Mode(h.shared >> position & 1) }
+func (h *hold) mode(position int) Mode { return Mode(h.sharedMask >> position & 1) }
 
 func (s *session) begin(h *hold, o options) {
 	h.session = s
 	h.entry = s.holds.PushBack(h)
-	h.allowed = o.allowed
+	h.allowedWarnings = o.allowedWarnings
 	h.caching = o.caching
-	h.isHook = o.isOfHook
+	h.isHook = o.isFromHook
 	h.isSection = o.isSection
 	h.grace = o.grace
 	h.isUnused = o.isSection || o.isCancellation
 	if own := o.observation; own != nil {
 		h.observation = own
 		own.isGranted = true
-		own.granted = s.now.mono
+		own.grantedAt = s.now.mono
 	}
 	s.longWaits.onObtained(h)
 	if o.hasMaxHold {
-		h.limit(o.maxHold)
+		h.startMaxHoldTimer(o.maxHold)
 	}
 }
 
@@ -282,7 +282,7 @@ func (h *hold) retire() {
 	}
 	if !h.isRetired {
 		h.isRetired = true
-		if h.isSeen {
+		if h.isTokenRead {
 			h.reserveToken()
 		}
 		for _, l := range h.locks {
@@ -292,15 +292,15 @@ func (h *hold) retire() {
 			s.onUsed(l)
 		}
 	}
-	s.touched = append(s.touched, h.locks...)
+	s.dirtyLocks = append(s.dirtyLocks, h.locks...)
 	// A stale critical section stays in the list of holds until openGate is called for it.
 	if h.stopped != nil {
 		return
 	}
 	s.holds.Remove(h.entry)
 	h.entry = nil
-	if h.expiry != nil {
-		h.expiry.Stop()
+	if h.maxHoldTimer != nil {
+		h.maxHoldTimer.Stop()
 		// An application that relies on the maximum hold time may never call Release.
 		if h.observation != nil {
 			h.reportEnd()
@@ -325,7 +325,7 @@ func (s *session) lose(reason string, selects func(*hold) bool) {
 
 // lose invalidates the hold, and stops its grants from accepting new users. The hold still counts as a user.
 func (h *hold) lose(cause error, reason string) {
-	h.invalidate(&Error{Name: h.name, Kind: ErrLost, isPermit: h.permit != nil, Reason: reason, also: cause})
+	h.invalidate(&Error{Name: h.name, Kind: ErrLost, isPermit: h.permit != nil, Reason: reason, alsoMatches: cause})
 	for _, l := range h.locks {
 		l.grant.isSpent = true
 	}
@@ -336,10 +336,10 @@ func (h *hold) retireAfterGuarantee() {
 	switch s := h.session; {
 	case h.permit != nil:
 		// A permit is given back only when its user releases it (L34), or its maximum hold time expires.
-	case h.guaranteed <= s.now.mono:
+	case h.guaranteedUntil <= s.now.mono:
 		h.retire()
 	default:
-		s.after(h.guaranteed-s.now.mono, h.retire)
+		s.after(h.guaranteedUntil-s.now.mono, h.retire)
 	}
 }
 
@@ -349,7 +349,7 @@ func (s *session) force(selects func(*hold) bool) {
 	s.lose("an operator released it by force", func(h *hold) bool {
 		isForced := selects(h)
 		if isForced {
-			h.guaranteed = s.lease.deadline()
+			h.guaranteedUntil = s.lease.deadline()
 		}
 		return isForced
 	})

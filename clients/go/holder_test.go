@@ -11,20 +11,20 @@ import (
 func TestAnExpiredMaxWaitNamesTheHolder(t *testing.T) {
 	cluster, name := commonCluster(t), t.Name()
 	holder, client := cluster.connect(t, Config{Name: "the\nholder"}), cluster.connect(t, Config{})
-	must(holder.Acquire(limited(t), name+"/b"))(t)
-	must(holder.Acquire(limited(t), name+"/a", Shared))(t)
-	must(holder.Semaphore(name, 2).Acquire(limited(t)))(t)
-	must(holder.Semaphore(name, 2).Acquire(limited(t)))(t)
+	must(holder.Acquire(testContext(t), name+"/b"))(t)
+	must(holder.Acquire(testContext(t), name+"/a", Shared))(t)
+	must(holder.Semaphore(name, 2).Acquire(testContext(t)))(t)
+	must(holder.Semaphore(name, 2).Acquire(testContext(t)))(t)
 
 	const wait = 200 * time.Millisecond
 	set := map[string]Mode{name + "/a": Shared, name + "/b": Shared, name + "/c": Exclusive}
 	waits := map[string]func() error{
-		"the holder is": func() error { return errorOf(client.Acquire(limited(t), name+"/b", MaxWait(wait))) },
+		"the holder is": func() error { return errorOf(client.Acquire(testContext(t), name+"/b", MaxWait(wait))) },
 		fmt.Sprintf("the holder of %q is", name+"/b"): func() error {
-			return errorOf(client.AcquireAllWith(limited(t), set, MaxWait(wait)))
+			return errorOf(client.AcquireAllWith(testContext(t), set, MaxWait(wait)))
 		},
 		"the holders include": func() error {
-			return errorOf(client.Semaphore(name, 2).WithMaxWait(wait).Acquire(limited(t)))
+			return errorOf(client.Semaphore(name, 2).WithMaxWait(wait).Acquire(testContext(t)))
 		},
 	}
 	for subject, acquire := range waits {
@@ -36,7 +36,7 @@ func TestAnExpiredMaxWaitNamesTheHolder(t *testing.T) {
 	}
 
 	for _, err := range []error{
-		errorOf(client.TryAcquire(limited(t), name+"/b")),
+		errorOf(client.TryAcquire(testContext(t), name+"/b")),
 		errorOf(client.Acquire(within(t, wait), name+"/b")),
 		errorOf(client.Acquire(within(t, wait), name+"/b", MaxWait(time.Hour))),
 	} {
@@ -47,7 +47,7 @@ func TestAnExpiredMaxWaitNamesTheHolder(t *testing.T) {
 func TestASemaphoreListsItsPermitsAcrossPages(t *testing.T) {
 	client, name := commonCluster(t).connect(t, Config{}), t.Name()
 	const holders = 1100
-	must(client.Semaphore(name+"/longer", 1).Acquire(limited(t)))(t)
+	must(client.Semaphore(name+"/longer", 1).Acquire(testContext(t)))(t)
 	var permits []*future[*Permit]
 	for range holders + 1 {
 		permits = append(permits, start(func() (*Permit, error) {
@@ -56,7 +56,7 @@ func TestASemaphoreListsItsPermitsAcrossPages(t *testing.T) {
 	}
 	var state SemaphoreState
 	eventually(t, "a waiter", func() bool {
-		state = must(client.InspectSemaphore(limited(t), name))(t)
+		state = must(client.InspectSemaphore(testContext(t), name))(t)
 		return len(state.Waiters) > 0
 	})
 	equal(t, len(state.Holders)+len(state.Waiters), len(permits))
@@ -67,7 +67,7 @@ func TestASemaphoreListsItsPermitsAcrossPages(t *testing.T) {
 
 func TestALostPermitIsNotCalledALock(t *testing.T) {
 	client := commonCluster(t).connect(t, Config{})
-	permit := must(client.Semaphore(t.Name(), 1).WithMaxHold(time.Millisecond).Acquire(limited(t)))(t)
+	permit := must(client.Semaphore(t.Name(), 1).WithMaxHold(time.Millisecond).Acquire(testContext(t)))(t)
 	waitUntilDone(t, permit.Context())
 	expect(t, permit.Err(), ErrLost, "the permit is lost")
 }

@@ -45,10 +45,11 @@ func rejectTokenRegression(ctx context.Context, conn *wire.Conn, session, seen u
 	// The session holds nothing, so it can be left to expire if this call fails.
 	wire.Do(ctx, conn, wire.Close(session))
 	conn.Close(errClosed)
-	return &Error{Kind: ErrUnavailable, also: errSmallerTokens, Reason: fmt.Sprintf("%v: its latest fencing token "+
-		`is %d, but this client has seen %d; restore the cluster with "lock-server restore --token-floor %d", or `+
-		"restart this program",
-		errSmallerTokens, session, seen, seen)}
+	return &Error{Kind: ErrUnavailable, alsoMatches: errSmallerTokens,
+		Reason: fmt.Sprintf("%v: its latest fencing token "+
+			`is %d, but this client has seen %d; restore the cluster with "lock-server restore --token-floor %d", or `+
+			"restart this program",
+			errSmallerTokens, session, seen, seen)}
 }
 
 // census records which cluster each address reported during one round over all known addresses. It is nil if the lease

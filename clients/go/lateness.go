@@ -15,7 +15,7 @@ import (
 type health uint8
 
 const (
-	prompt health = iota
+	responsive health = iota
 	// A response is overdue. The client searches for another primary, but does not redial this one.
 	late
 	// See silence.go.
@@ -25,29 +25,29 @@ const (
 )
 
 const (
-	// Each sample has a weight of 1/averagedAnswers in the average response time.
-	averagedAnswers = 8
+	// Each sample has a weight of 1/averagedSamples in the average response time.
+	averagedSamples = 8
 	// Samples are capped at this value, or a single stall would delay the next failover by seconds.
-	usualAnswerMax = time.Second
-	never          = time.Duration(math.MaxInt64)
+	responseSampleMax = time.Second
+	never             = time.Duration(math.MaxInt64)
 )
 
 // average is a moving average.
 type average time.Duration
 
 func (a *average) add(took time.Duration) {
-	*a = (*a*(averagedAnswers-1) + average(min(took, usualAnswerMax))) / averagedAnswers
+	*a = (*a*(averagedSamples-1) + average(min(took, responseSampleMax))) / averagedSamples
 }
 
 func (k *link) suspicionTimeout() time.Duration {
-	usual := max(time.Duration(k.usualAnswer), time.Duration(k.usualStatus))
+	usual := max(time.Duration(k.averageSubmitTime), time.Duration(k.averageStatusTime))
 	return max(suspicionTimeoutMin, suspicionFactor*usual)
 }
 
 // nextStatus returns the monotonic time of the next status call.
 func (k *link) nextStatus() time.Duration {
 	s := k.session
-	if k.statusSent != 0 {
+	if k.statusSentAt != 0 {
 		return never
 	}
 	if k.needsView {
@@ -58,18 +58,18 @@ func (k *link) nextStatus() time.Duration {
 	if since := k.awaitedSince(); since != never {
 		next = since + s.silenceTimeout()/2
 	}
-	if !k.hasOthers || s.waiting+s.cache.explicit.Len()+s.cache.hot.Len() == 0 {
+	if !k.canReachOtherMember || s.waitingCount+s.cache.explicit.Len()+s.cache.hot.Len() == 0 {
 		return next
 	}
-	return min(next, k.lastAnswer+s.pace.probeInterval(s.client.certificates != nil))
+	return min(next, k.lastAnswerAt+s.pace.probeInterval(s.client.certificates != nil))
 }
 
 func (k *link) sendStatus() {
 	s := k.session
-	k.statusSent = s.now.mono
+	k.statusSentAt = s.now.mono
 	send(k, wire.GetStatus(), func(status wire.Status, _ *wire.Refusal) {
-		k.usualStatus.add(s.now.mono - k.statusSent)
-		k.statusSent = 0
+		k.averageStatusTime.add(s.now.mono - k.statusSentAt)
+		k.statusSentAt = 0
 		k.view = status.View
 		s.client.route.onMembers(status.Members)
 		if k.needsView {
@@ -85,32 +85,32 @@ func (k *link) sendStatus() {
 func (k *link) untilSuspect() time.Duration {
 	s := k.session
 	due := never
-	if len(k.submissions)+len(k.calls) > 0 {
+	if len(k.submissions)+len(k.callSendTimes) > 0 {
 		due = s.now.mono - k.oldestCall()
 	}
-	if len(k.keepAlives) > 0 {
-		due = min(due, k.keepAlives[0].mono+s.renewalDue())
+	if len(k.keepAliveSendTimes) > 0 {
+		due = min(due, k.keepAliveSendTimes[0].mono+s.renewalDue())
 	}
-	if k.statusSent != 0 {
-		due = min(due, k.statusSent+s.pace.statusSlack(s.client.certificates != nil))
+	if k.statusSentAt != 0 {
+		due = min(due, k.statusSentAt+s.pace.statusSlack(s.client.certificates != nil))
 	}
 	if due == never {
 		return never
 	}
-	return max(k.quietUntil, due+k.suspicionTimeout()) + s.pace.jitter(searchDelayMax, k.lot) - s.now.mono
+	return max(k.quietUntil, due+k.suspicionTimeout()) + s.pace.jitter(searchDelayMax, k.jitterFraction) - s.now.mono
 }
 
 func (k *link) spreadDelay(spread time.Duration) time.Duration {
-	return time.Duration(k.lot * float64(spread))
+	return time.Duration(k.jitterFraction * float64(spread))
 }
 
 // checkHealth updates the link's health, and notifies the keeper if it has changed.
 func (k *link) checkHealth() {
-	if received := k.conn.Received(); received != k.received {
-		k.received = received
-		k.lastHeard = k.session.now.mono
+	if received := k.conn.Received(); received != k.bytesReceived {
+		k.bytesReceived = received
+		k.lastReceivedAt = k.session.now.mono
 	}
-	current := prompt
+	current := responsive
 	if k.untilSilent() <= 0 {
 		current = silent
 	} else if k.untilSuspect() <= 0 {

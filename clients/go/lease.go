@@ -23,7 +23,7 @@ type lease struct {
 	// When the client sent the latest request that started or renewed the lease (L2).
 	start instant
 	// The furthest that the wall clock has run ahead of the monotonic clock since start.
-	lead time.Duration
+	wallClockLead time.Duration
 }
 
 // margin is how much earlier the client treats the lease as expired (L9).
@@ -39,12 +39,12 @@ func (l lease) deadline() time.Duration { return l.start.mono + l.length - l.mar
 // jump counts as elapsed time, and a backward jump does not undo that (L9).
 func (l *lease) elapsed(now instant) time.Duration {
 	passed := now.mono - l.start.mono
-	l.lead = max(l.lead, now.wall-l.start.wall-passed)
-	return passed + l.lead
+	l.wallClockLead = max(l.wallClockLead, now.wall-l.start.wall-passed)
+	return passed + l.wallClockLead
 }
 
 // overdue returns the time since the lease expired. It is negative while the lease is valid.
 func (l *lease) overdue(now instant) time.Duration { return l.elapsed(now) - (l.length - l.margin()) }
 
-// left returns the remaining time, or 0.
-func (l *lease) left(now instant) time.Duration { return max(-l.overdue(now), 0) }
+// remaining returns the remaining time, or 0.
+func (l *lease) remaining(now instant) time.Duration { return max(-l.overdue(now), 0) }

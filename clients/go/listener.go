@@ -140,7 +140,7 @@ func (c *Client) onChange(change Change) {
 func (s *session) onLinkChange(change Change) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.ended == nil {
+	if s.endCause == nil {
 		s.client.onChange(change)
 	}
 }

@@ -43,7 +43,7 @@ func (r *recorder) expect(t *testing.T, events ...string) {
 
 func TestC15EachAcquisitionIsReportedOnceWithItsOutcome(t *testing.T) {
 	var events recorder
-	client, ctx, p := commonCluster(t).connect(t, Config{Listener: &events}), limited(t), t.Name()+"/"
+	client, ctx, p := commonCluster(t).connect(t, Config{Listener: &events}), testContext(t), t.Name()+"/"
 	events.expect(t, "connected")
 
 	guard := must(client.Acquire(ctx, p+"a"))(t)
@@ -89,14 +89,14 @@ func TestC15EachAcquisitionIsReportedOnceWithItsOutcome(t *testing.T) {
 func TestC15TheListenerFollowsAnOutageAndTheLossOfTheSession(t *testing.T) {
 	var events recorder
 	client, name := commonCluster(t).connectPartitionable(t, Config{Listener: &events}), t.Name()+"/a"
-	guard := must(client.Acquire(limited(t), name))(t)
+	guard := must(client.Acquire(testContext(t), name))(t)
 	client.cut(t)
 	events.expect(t, "connected", "disconnected")
 	client.suspend(t)
 	expect(t, guard.Release(), ErrLost, "")
 	expect(t, errorOf(client.Acquire(within(t, 20*time.Millisecond), name)), ErrUnavailable, "")
 	client.resume(t)
-	check(t, client.loseSession(limited(t)))
+	check(t, client.loseSession(testContext(t)))
 	events.expect(t, "suspended", "lock a lost", "lock a unavailable", "connected", "resumed", "lost")
 }
 

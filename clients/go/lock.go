@@ -51,24 +51,24 @@ type lock struct {
 	// Place in the server's queue. Its number is 0 if there is none.
 	place place
 	// Token of a grant that the client has stopped using and must release, or 0.
-	toRelease uint64
+	tokenToRelease uint64
 	// Highest token that the server has confirmed as released, or whose plain release has been sent.
-	released  uint64
-	isPending bool
+	releasedToken     uint64
+	hasPendingRequest bool
 	// Whether a plain release is still unanswered.
 	isReleasing bool
-	sending     outboxEntry
+	outboxEntry outboxEntry
 
 	// The latest notices that have not taken effect yet. A token of 0 means that there is none.
-	granted, revoked, unconfirmed wire.Notice
+	grantNotice, revokeNotice, forcedNotice wire.Notice
 	// Highest token that an operator has forcibly released.
-	forced uint64
+	forcedToken uint64
 
 	// The lock's entry in one of the session's cache lists, and that list. Both are nil if it is not listed.
-	cached   *list.Element
-	cachedIn *list.List
+	cacheEntry *list.Element
+	cacheList  *list.List
 	// Monotonic time at which the last user stopped.
-	lastUsed time.Duration
+	lastUsedAt time.Duration
 }
 
 // place is an acquire that is waiting in the server's queue.
@@ -85,19 +85,19 @@ type grant struct {
 	token uint64
 	mode  Mode
 	// Number of the request that asked for it.
-	acquire uint64
+	requestNumber uint64
 	// Number of acquisitions so far. After the first one, the grant may need a flush.
 	acquisitions uint64
 	// The grant is released as soon as it has no users (L27).
 	isSingleAcquisition bool
 	// The application has read the token (C3).
-	isSeen bool
+	isTokenRead bool
 	// A user has asked for explicit caching.
 	isExplicit bool
 	// Whether the hot lock rule has counted this grant, and what it decided (C1).
 	isCounted, isHot bool
 	// How long the first user waited.
-	waited time.Duration
+	waitTime time.Duration
 	// The grant accepts no new users.
 	isSpent bool
 	// The client has warned that it is releasing the grant while a stale critical section is still running.
@@ -105,19 +105,19 @@ type grant struct {
 	// The hook has succeeded, and the grant must be downgraded to shared.
 	mustDowngrade bool
 	// Number of consecutive hook failures.
-	failures int
+	hookFailures int
 	// The client has decided whether to cache the grant, or must cache it.
-	isDecided bool
+	isCachingDecided bool
 	// The grant is cached, and its next acquisition or its release will show whether that paid off.
 	isOnTrial bool
 
 	// What other sessions need, and which local waiters are served before them.
-	demand      demand
-	lastWaiter  uint64
-	startsLeft  int
-	startsUntil time.Duration
+	demand              demand
+	lastAdmittedArrival uint64
+	startsLeft          int
+	startsUntil         time.Duration
 	// Monotonic time at which the server last confirmed the demand.
-	demanded time.Duration
+	demandedAt time.Duration
 }
 
 func (g *grant) isUsed() bool { return g.acquisitions > 0 }
@@ -140,13 +140,13 @@ func (l *lock) front() *waiter {
 // settle acts on the recorded facts. Only session.settle calls it.
 func (l *lock) settle() {
 	s := l.session
-	if !l.isPending {
+	if !l.hasPendingRequest {
 		l.applyNotices()
-		if g := l.grant; g != nil && g.token <= l.forced {
+		if g := l.grant; g != nil && g.token <= l.forcedToken {
 			// Releasing the grant confirms the forced release, so it must wait until all users have stopped (L23).
 			if l.users == 0 {
 				l.grant = nil
-				l.toRelease = g.token
+				l.tokenToRelease = g.token
 			}
 		} else if g != nil && s.isLive {
 			if l.hasClaims {
@@ -169,15 +169,15 @@ func (l *lock) settle() {
 			w.beginAsking()
 		}
 		l.tries = nil
-		l.inUseUpTo = s.waiters
+		l.inUseUpTo = s.arrivals
 	}
 
 	if l.grant == nil {
 		s.cache.remove(l)
-		delete(s.yielding, l)
+		delete(s.yieldingLocks, l)
 	}
 	_, due := l.nextStep()
-	s.outbox.setDue(&l.sending, due)
+	s.outbox.setDue(&l.outboxEntry, due)
 	if l.isBlank() && l.waiters.Len() == 0 && !l.hasClaims && !l.isFlushing && s.locks[l.name] == l {
 		delete(s.locks, l.name)
 	}
@@ -188,29 +188,29 @@ func (l *lock) isBusy() bool { return l.users > 0 || l.isFlushing || l.place.num
 
 // isReleaseDue reports whether a release is due.
 func (l *lock) isReleaseDue() bool {
-	return l.toRelease != 0 && !l.isPending
+	return l.tokenToRelease != 0 && !l.hasPendingRequest
 }
 
 // isBlank reports whether the session neither holds nor requests the lock.
 func (l *lock) isBlank() bool {
-	return l.grant == nil && l.place.number == 0 && l.toRelease == 0 && !l.isPending && !l.isReleasing
+	return l.grant == nil && l.place.number == 0 && l.tokenToRelease == 0 && !l.hasPendingRequest && !l.isReleasing
 }
 
 // onNotice records a notice.
 func (l *lock) onNotice(notice wire.Notice) {
 	switch notice.Kind {
 	case wire.NoticeGranted:
-		if notice.Token > l.granted.Token {
-			l.granted = notice
+		if notice.Token > l.grantNotice.Token {
+			l.grantNotice = notice
 		}
 	case wire.NoticeRevoke:
-		if notice.Token > l.revoked.Token || notice.Token == l.revoked.Token && !notice.KeepsShared {
-			l.revoked = notice
+		if notice.Token > l.revokeNotice.Token || notice.Token == l.revokeNotice.Token && !notice.KeepsShared {
+			l.revokeNotice = notice
 		}
 		// The server may have granted the acquire, and that notice may be lost or late.
-		l.place.isStale = l.place.isStale || l.place.number != 0 && notice.Token > l.released
+		l.place.isStale = l.place.isStale || l.place.number != 0 && notice.Token > l.releasedToken
 	case wire.NoticeForced:
-		l.unconfirmed = notice
+		l.forcedNotice = notice
 		l.onForced(notice.Token)
 	}
 }
@@ -218,10 +218,10 @@ func (l *lock) onNotice(notice wire.Notice) {
 // onForced invalidates the guards of a grant that an operator has forcibly released. The confirming release waits until
 // their users have stopped, but not beyond the end of the current lease (L23).
 func (l *lock) onForced(token uint64) {
-	if token <= l.forced {
+	if token <= l.forcedToken {
 		return
 	}
-	l.forced = token
+	l.forcedToken = token
 	l.dismissForcedStaleSections(token)
 	if l.grant != nil && l.grant.token <= token {
 		l.session.force(func(h *hold) bool { return h.uses(l) })
@@ -230,25 +230,25 @@ func (l *lock) onForced(token uint64) {
 
 // applyNotices applies the recorded notices. The lock must have no pending request.
 func (l *lock) applyNotices() {
-	if l.place.number != 0 && l.granted.Acquire == l.place.number {
-		l.onGranted(l.place, l.granted.Token, l.granted.OthersWaiting)
+	if l.place.number != 0 && l.grantNotice.Acquire == l.place.number {
+		l.onGranted(l.place, l.grantNotice.Token, l.grantNotice.OthersWaiting)
 	}
-	l.granted = wire.Notice{}
+	l.grantNotice = wire.Notice{}
 
 	// The client confirms a forced release by releasing the grant (L23). If it still has that grant, settle does so.
-	if token := l.unconfirmed.Token; token != 0 && l.toRelease == 0 {
+	if token := l.forcedNotice.Token; token != 0 && l.tokenToRelease == 0 {
 		if l.grant == nil || l.grant.token > token {
 			// The forcibly released grant may belong to the queued acquire, which has then lost its place.
-			l.toRelease = token
+			l.tokenToRelease = token
 			l.place.isStale = l.place.number != 0
 		}
-		l.unconfirmed = wire.Notice{}
+		l.forcedNotice = wire.Notice{}
 	}
 
-	revoked := l.revoked
+	revoked := l.revokeNotice
 	g := l.grant
 	switch {
-	case revoked.Token <= l.released:
+	case revoked.Token <= l.releasedToken:
 		// There is no revoke, or its grant is already released.
 	case g != nil && g.token == revoked.Token:
 		if !revoked.KeepsShared {
@@ -258,18 +258,18 @@ func (l *lock) applyNotices() {
 		}
 	case g != nil:
 		// The revoke is not for the current grant.
-	case l.place.number != 0 || l.toRelease != 0:
+	case l.place.number != 0 || l.tokenToRelease != 0:
 		// The revoke may be for a grant that is still on its way.
 		return
 	default:
 		// The client does not know about this grant, which blocks other sessions until it is released (L12).
-		l.toRelease = revoked.Token
+		l.tokenToRelease = revoked.Token
 	}
-	l.revoked = wire.Notice{}
+	l.revokeNotice = wire.Notice{}
 }
 
 func (l *lock) onGranted(asked place, token uint64, othersWaiting bool) {
-	l.place, l.grant = place{}, &grant{token: token, mode: asked.mode, acquire: asked.number}
+	l.place, l.grant = place{}, &grant{token: token, mode: asked.mode, requestNumber: asked.number}
 	l.session.onToken(token)
 	if othersWaiting {
 		l.yield(demandRelease)
@@ -281,26 +281,26 @@ func (l *lock) yield(wanted demand) {
 	s := l.session
 	g := l.grant
 	if g.demand == demandNothing {
-		g.lastWaiter = s.waiters
+		g.lastAdmittedArrival = s.arrivals
 		g.startsLeft = yieldStartsMax
 		g.startsUntil = s.now.mono + yieldTime
 	}
 	if wanted >= g.demand {
 		g.demand = wanted
-		g.demanded = s.now.mono
-		s.yielding[l] = struct{}{}
+		g.demandedAt = s.now.mono
+		s.yieldingLocks[l] = struct{}{}
 	}
 }
 
 // endRevokes admits new readers again if the session that demanded their lock has given up. It is called when a
 // renewal's response lists all pending revokes, and sent is the monotonic time at which that renewal was sent.
 func (s *session) endRevokes(sent time.Duration) {
-	for l := range s.yielding {
+	for l := range s.yieldingLocks {
 		if g := l.grant; g == nil || g.demand == demandNothing {
-			delete(s.yielding, l)
-		} else if g.demanded < sent && l.users > 0 && l.admits(Shared, HotCache) {
+			delete(s.yieldingLocks, l)
+		} else if g.demandedAt < sent && l.users > 0 && l.admits(Shared, HotCache) {
 			g.demand = demandNothing
-			s.touch(l)
+			s.markDirty(l)
 		}
 	}
 	s.settle()
@@ -310,11 +310,11 @@ func (s *session) endRevokes(sent time.Duration) {
 func (l *lock) admits(mode Mode, caching Caching) bool {
 	g := l.grant
 	switch {
-	case g == nil || g.token <= l.forced || g.isSpent || g.mustDowngrade || l.isFlushing || l.isPending:
+	case g == nil || g.token <= l.forcedToken || g.isSpent || g.mustDowngrade || l.isFlushing || l.hasPendingRequest:
 		return false
 	case l.users > 0:
 		return mode == Shared && !l.isExclusive
-	case mode == Exclusive && g.isSeen && !caching.isExplicit():
+	case mode == Exclusive && g.isTokenRead && !caching.isExplicit():
 		// The application has read this token, so the next exclusive acquisition needs a new one (C3).
 		return false
 	default:
@@ -335,7 +335,7 @@ func (l *lock) startAcquisition(mode Mode, caching Caching) {
 	g.startsLeft--
 	g.isSingleAcquisition = g.isSingleAcquisition || caching == NeverCache
 	g.isExplicit = g.isExplicit || caching.isExplicit()
-	g.isDecided = g.isDecided || caching == AlwaysCache
+	g.isCachingDecided = g.isCachingDecided || caching == AlwaysCache
 	l.endTrial(true)
 }
 
@@ -344,7 +344,7 @@ func (l *lock) startAcquisition(mode Mode, caching Caching) {
 func (l *lock) serve() {
 	g := l.grant
 	for w := l.front(); w != nil && w.canStart(); w = l.front() {
-		hasTurn := w.arrival <= g.lastWaiter && g.startsLeft > 0 && l.session.now.mono < g.startsUntil
+		hasTurn := w.arrival <= g.lastAdmittedArrival && g.startsLeft > 0 && l.session.now.mono < g.startsUntil
 		if g.demand != demandNothing && g.isUsed() && !hasTurn {
 			return
 		}
@@ -379,7 +379,7 @@ func (l *lock) giveBack() {
 	case l.users == 0:
 		// Nothing needs the idle grant, so the caching rules decide (C1).
 		staysCached := g.isExplicit || g.isHot
-		if staysCached && !g.isDecided {
+		if staysCached && !g.isCachingDecided {
 			staysCached = l.beginTrial()
 		}
 		if !staysCached {
@@ -392,5 +392,6 @@ func (l *lock) giveBack() {
 // isAssembling reports whether the lock set's request has a queue position or a usable grant for this lock.
 func (l *lock) isAssembling(w *waiter) bool {
 	g := l.grant
-	return w.number != 0 && (l.place.number == w.number || g != nil && g.acquire == w.number && g.token > l.forced)
+	return w.number != 0 &&
+		(l.place.number == w.number || g != nil && g.requestNumber == w.number && g.token > l.forcedToken)
 }

@@ -13,7 +13,7 @@ import (
 func TestALockPassesToTheWaiterWithAGreaterToken(t *testing.T) {
 	c, name := commonCluster(t), t.Name()
 	one, other := c.connect(t, Config{Name: "one"}), c.connect(t, Config{Name: "other"})
-	first := must(one.Acquire(limited(t), name))(t)
+	first := must(one.Acquire(testContext(t), name))(t)
 	waiting := acquiring(t, other, name)
 	state := waitForLockState(t, one, name, 1, 1)
 	equal(t, fmt.Sprint(state.Holders[0].Client, state.Holders[0].Token, state.Waiters[0].Client),
@@ -22,7 +22,7 @@ func TestALockPassesToTheWaiterWithAGreaterToken(t *testing.T) {
 	check(t, first.Context().Err())
 
 	check(t, first.Release())
-	rises(t, first.Token(), must(waiting.get())(t).Token())
+	expectIncrease(t, first.Token(), must(waiting.get())(t).Token())
 	equal(t, first.Context().Err(), context.Canceled)
 	expect(t, first.Err(), ErrReleased, "")
 	equal(t, first.ValidFor(), 0)
@@ -32,8 +32,8 @@ func TestALockPassesToTheWaiterWithAGreaterToken(t *testing.T) {
 func TestL12AWaiterThatGivesUpLeavesTheQueue(t *testing.T) {
 	c, name := commonCluster(t), t.Name()
 	one, other := c.connect(t, Config{}), c.connect(t, Config{})
-	guard := must(one.Acquire(limited(t), name))(t)
-	ctx, cancel := context.WithCancel(limited(t))
+	guard := must(one.Acquire(testContext(t), name))(t)
+	ctx, cancel := context.WithCancel(testContext(t))
 	waiting := start(func() (*Guard, error) { return other.Acquire(ctx, name) })
 	waitForLockState(t, one, name, 1, 1)
 	cancel()
@@ -52,7 +52,7 @@ func TestL14AfterARevokeOnlySomeEarlierLocalWaitersAreServed(t *testing.T) {
 	now := readClocks()
 	one := c.connect(t, Config{Lease: time.Hour, Caching: AdaptiveCache, clock: func() instant { return now }})
 	other := c.connect(t, Config{})
-	guard := must(one.Acquire(limited(t), name))(t)
+	guard := must(one.Acquire(testContext(t), name))(t)
 	var waiters []*future[uint64]
 	for i := 1; i <= 20; i++ {
 		waiters = append(waiters, start(func() (token uint64, err error) {
@@ -73,7 +73,7 @@ func TestL14AfterARevokeOnlySomeEarlierLocalWaitersAreServed(t *testing.T) {
 		if token := must(waiter.get())(t); i < yieldStartsMax {
 			equal(t, token, guard.Token())
 		} else {
-			rises(t, between.Token(), token)
+			expectIncrease(t, between.Token(), token)
 		}
 	}
 }
@@ -81,9 +81,9 @@ func TestL14AfterARevokeOnlySomeEarlierLocalWaitersAreServed(t *testing.T) {
 func TestL19ASetHoldsNothingWhileItWaits(t *testing.T) {
 	c, a, b := commonCluster(t), t.Name()+"/a", t.Name()+"/b"
 	one, other := c.connect(t, Config{}), c.connect(t, Config{})
-	blocker := must(other.Acquire(limited(t), b))(t)
+	blocker := must(other.Acquire(testContext(t), b))(t)
 	use(t, one, a, AlwaysCache)
-	ctx, cancel := context.WithCancel(limited(t))
+	ctx, cancel := context.WithCancel(testContext(t))
 	acquireSet := func(ctx context.Context) *future[*Guard] {
 		set := start(func() (*Guard, error) { return one.AcquireAll(ctx, map[string]Mode{b: Exclusive, a: Shared}) })
 		waitForLockState(t, one, a, 0, 1)
@@ -94,14 +94,14 @@ func TestL19ASetHoldsNothingWhileItWaits(t *testing.T) {
 	expect(t, errorOf(set.get()), context.Canceled, "")
 	waitForLockState(t, one, a, 0, 0)
 
-	set = acquireSet(limited(t))
+	set = acquireSet(testContext(t))
 	check(t, blocker.Release())
 	guard := must(set.get())(t)
 	for name, mode := range map[string]Mode{a: Shared, b: Exclusive} {
 		holder := waitForLockState(t, one, name, 1, 0).Holders[0]
 		equal(t, fmt.Sprint(holder.Mode, holder.Token), fmt.Sprint(mode, guard.Token()))
 	}
-	expect(t, guard.Publish(limited(t), "x"), ErrInvalid, "cannot publish")
+	expect(t, guard.Publish(testContext(t), "x"), ErrInvalid, "cannot publish")
 	check(t, guard.Release())
 	use(t, other, a)
 	use(t, other, b)
@@ -109,17 +109,17 @@ func TestL19ASetHoldsNothingWhileItWaits(t *testing.T) {
 
 func TestDoReleasesTheLockAfterAnErrorOrPanic(t *testing.T) {
 	client, name, failure := commonCluster(t).connect(t, Config{}), t.Name(), errors.New("failure")
-	equal(t, client.Do(limited(t), name, func(context.Context, *Guard) error { return failure }), failure)
+	equal(t, client.Do(testContext(t), name, func(context.Context, *Guard) error { return failure }), failure)
 	func() {
 		defer func() { equal(t, recover() == failure, true) }()
-		client.Do(limited(t), name, func(context.Context, *Guard) error { panic(failure) })
+		client.Do(testContext(t), name, func(context.Context, *Guard) error { panic(failure) })
 	}()
-	must(client.TryAcquire(limited(t), name))(t)
+	must(client.TryAcquire(testContext(t), name))(t)
 }
 
 func TestMoreAcquiresThanTheRequestWindowSucceed(t *testing.T) {
 	var n network
-	client, ctx := ownCluster(t, 1, nil).connect(t, Config{Dial: n.dial}), limited(t)
+	client, ctx := ownCluster(t, 1, nil).connect(t, Config{Dial: n.dial}), testContext(t)
 	n.reset(true)
 	var all []*future[*Guard]
 	for i := range 4200 {
@@ -133,7 +133,7 @@ func TestMoreAcquiresThanTheRequestWindowSucceed(t *testing.T) {
 }
 
 func TestInvalidArgumentsAreRejectedWithTheCause(t *testing.T) {
-	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
+	client, ctx := commonCluster(t).connect(t, Config{}), testContext(t)
 	for name, cause := range map[string]string{
 		"": "empty", strings.Repeat("é", 128): "not 256", "a\nb": "control", "a\u0085": "control",
 		"\xff": "valid UTF-8",
@@ -165,8 +165,8 @@ func TestCloseEndsGuardsAndWaitsAndFreesTheLocks(t *testing.T) {
 	c, name := commonCluster(t), t.Name()
 	one, other := c.connect(t, Config{Lease: time.Hour}), c.connect(t, Config{})
 	use(t, one, name+"/cached", AlwaysCache)
-	guard := must(one.Acquire(limited(t), name))(t)
-	permit := must(one.Semaphore(name, 1).Acquire(limited(t)))(t)
+	guard := must(one.Acquire(testContext(t), name))(t)
+	permit := must(one.Semaphore(name, 1).Acquire(testContext(t)))(t)
 	waiting := acquiring(t, one, name)
 	waitForLocalWaiters(t, one, name, 1)
 	check(t, one.Close())
@@ -175,24 +175,24 @@ func TestCloseEndsGuardsAndWaitsAndFreesTheLocks(t *testing.T) {
 	expect(t, errorOf(waiting.get()), ErrClosed, "")
 	expect(t, guard.Release(), ErrLost, "closed")
 	expect(t, permit.Release(), ErrClosed, "")
-	expect(t, errorOf(one.Acquire(limited(t), name)), ErrClosed, "")
-	expect(t, errorOf(one.Watch("").Next(limited(t))), ErrClosed, "")
+	expect(t, errorOf(one.Acquire(testContext(t), name)), ErrClosed, "")
+	expect(t, errorOf(one.Watch("").Next(testContext(t))), ErrClosed, "")
 	use(t, other, name)
 	use(t, other, name+"/cached")
-	must(other.Semaphore(name, 1).TryAcquire(limited(t)))(t)
+	must(other.Semaphore(name, 1).TryAcquire(testContext(t)))(t)
 }
 
 func TestADroppedGuardOrPermitStaysHeldWithAWarning(t *testing.T) {
 	var log lines
 	client, name := commonCluster(t).connect(t, Config{Lease: time.Hour, Logf: log.logf}), t.Name()
-	defer must(client.Acquire(limited(t), name+"/deferred"))(t).Release()
-	released := must(client.Acquire(limited(t), name+"/released"))(t)
+	defer must(client.Acquire(testContext(t), name+"/deferred"))(t).Release()
+	released := must(client.Acquire(testContext(t), name+"/released"))(t)
 	until(t, "the cleanup", client, func(*session) bool { return released.handle == nil })
 	// The application may set a finalizer of its own.
 	runtime.SetFinalizer(released, func(*Guard) {})
 	check(t, released.Release())
-	must(client.Acquire(limited(t), name+"/lock"))(t)
-	must(client.Semaphore(name+"/permit", 1).Acquire(limited(t)))(t)
+	must(client.Acquire(testContext(t), name+"/lock"))(t)
+	must(client.Semaphore(name+"/permit", 1).Acquire(testContext(t)))(t)
 	warnings := func(text string) int {
 		time.Sleep(50 * time.Millisecond)
 		runtime.GC()

@@ -15,7 +15,7 @@ const (
 // mutex guards it.
 type longWaits struct {
 	// Names that the client has warned about, and has not acquired since.
-	logged map[string]struct{}
+	loggedNames map[string]struct{}
 	// Monotonic time before which no more warnings are logged.
 	quietUntil time.Duration
 }
@@ -29,11 +29,11 @@ func (c *Client) warnOfLongWait(kind UseKind, names []string) {
 		return
 	}
 	name, cause := c.causeOfWait(kind, names)
-	if _, isLogged := waits.logged[name]; isLogged {
+	if _, isLogged := waits.loggedNames[name]; isLogged {
 		return
 	}
-	makeRoom(waits.logged, longWaitNamesMax)
-	waits.logged[name] = struct{}{}
+	makeRoom(waits.loggedNames, longWaitNamesMax)
+	waits.loggedNames[name] = struct{}{}
 	waits.quietUntil = now + longWaitInterval
 	c.warn("plumeria: '%s': still waiting after %s; %s", name, readable(longWait), cause)
 }
@@ -67,10 +67,10 @@ func (s *session) isHeld(kind UseKind, name string) bool {
 
 // onObtained re-enables the warning for this hold's names.
 func (w *longWaits) onObtained(h *hold) {
-	if len(w.logged) > 0 {
-		delete(w.logged, h.name)
+	if len(w.loggedNames) > 0 {
+		delete(w.loggedNames, h.name)
 		for _, l := range h.locks {
-			delete(w.logged, l.name)
+			delete(w.loggedNames, l.name)
 		}
 	}
 }

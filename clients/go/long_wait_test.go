@@ -8,8 +8,8 @@ import (
 func TestC15ALongWaitForAPermitIsLoggedWithoutAListener(t *testing.T) {
 	var log lines
 	c := commonCluster(t)
-	held := must(c.connect(t, Config{}).Semaphore(t.Name(), 1).Acquire(limited(t)))(t)
-	client, ctx := c.connect(t, Config{Logf: log.logf}), limited(t)
+	held := must(c.connect(t, Config{}).Semaphore(t.Name(), 1).Acquire(testContext(t)))(t)
+	client, ctx := c.connect(t, Config{Logf: log.logf}), testContext(t)
 	waiting := start(func() (*Permit, error) { return client.Semaphore(t.Name(), 1).Acquire(ctx) })
 	log.await(t, "still waiting after 5 s; another client holds it")
 	check(t, held.Release())

@@ -23,21 +23,21 @@ func (o options) checkMaxHold() error {
 	return nil
 }
 
-// limit starts the timer for the maximum hold time.
-func (h *hold) limit(maxHold time.Duration) {
+// startMaxHoldTimer starts the timer for the maximum hold time.
+func (h *hold) startMaxHoldTimer(maxHold time.Duration) {
 	s := h.session
 	maxHold = min(maxHold, maxHoldMax)
-	h.expires = s.now.mono + maxHold
+	h.maxHoldDeadline = s.now.mono + maxHold
 	h.maxHold = maxHold
-	h.expiry = s.after(maxHold, func() {
+	h.maxHoldTimer = s.after(maxHold, func() {
 		h.checkMaxHold()
 		// Give the user this long to stop.
-		h.expiry = s.after(s.lease.margin(), h.release)
+		h.maxHoldTimer = s.after(s.lease.margin(), h.release)
 	})
 }
 
 func (h *hold) checkMaxHold() {
-	if h.err == nil && h.session.now.mono >= h.expires {
+	if h.err == nil && h.session.now.mono >= h.maxHoldDeadline {
 		h.lose(nil, "its maximum hold time of "+readable(h.maxHold)+" has expired; increase MaxHold if the work needs longer")
 	}
 }

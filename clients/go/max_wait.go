@@ -35,9 +35,9 @@ func (o *options) annotateMaxWait(name string, err error) error {
 		return err
 	}
 	named := *own
-	if own.Kind == context.DeadlineExceeded && own.also == nil {
+	if own.Kind == context.DeadlineExceeded && own.alsoMatches == nil {
 		named.Name = name
-		named.also = ErrUnavailable
+		named.alsoMatches = ErrUnavailable
 	}
 	named.Reason = strings.TrimPrefix(fmt.Sprint(own.Reason, "; MaxWait is ", readable(o.maxWait)), "; ")
 	return &named

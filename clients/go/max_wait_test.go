@@ -16,7 +16,7 @@ func TestASectionsErrorSaysWhetherItsWorkStarted(t *testing.T) {
 		expect(t, err, kind, "")
 		return !errors.Is(err, ErrNotStarted)
 	}
-	outer := client.Do(limited(t), name, func(context.Context, *Guard) error {
+	outer := client.Do(testContext(t), name, func(context.Context, *Guard) error {
 		inUse := client.Do(within(t, time.Second), name, never)
 		equal(t, hasStarted(inUse, context.DeadlineExceeded), false)
 		equal(t, hasStarted(inUse, ErrInUse), false)
@@ -25,7 +25,7 @@ func TestASectionsErrorSaysWhetherItsWorkStarted(t *testing.T) {
 	equal(t, hasStarted(outer, ErrInUse), true)
 	equal(t, errors.As(outer, new(*Error)), true)
 
-	ctx, cancel := context.WithCancel(limited(t))
+	ctx, cancel := context.WithCancel(testContext(t))
 	cut := client.Do(ctx, name, func(ctx context.Context, _ *Guard) error { cancel(); return ctx.Err() })
 	equal(t, cut, context.Canceled)
 	equal(t, hasStarted(client.DoAll(ctx, map[string]Mode{name: Shared}, never), context.Canceled), false)

@@ -39,13 +39,13 @@ func (a allowed) and(warnings []Warning) allowed {
 }
 
 func (a allowed) apply(o options) options {
-	o.allowed |= a
+	o.allowedWarnings |= a
 	return o
 }
 
 // Without Config.Strict, the process examines its first fenced transactions, and then one per interval. See
 // spec/fence.sql.
-const examinedFirst, examinedInterval = 100, 101
+const initialChecks, checkInterval = 100, 101
 
 var fencedTransactionCount atomic.Uint64
 
@@ -56,14 +56,14 @@ const unusedTransaction = "the fenced transaction did not access any table, so t
 // Minimum interval between warnings about the same lock, and the maximum number of names that a client remembers.
 const warningInterval, warnedNamesMax = time.Minute, 1000
 
-// warned records when the client last warned about each lock.
-type warned struct {
+// warningTimes records when the client last warned about each lock.
+type warningTimes struct {
 	mu    sync.Mutex
 	times map[string]time.Time
 }
 
 // mayWarn evicts another name when it reaches the limit, so it may repeat a warning early, but never hides one.
-func (w *warned) mayWarn(name string) bool {
+func (w *warningTimes) mayWarn(name string) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if last, isKnown := w.times[name]; isKnown && time.Since(last) < warningInterval {
@@ -87,15 +87,17 @@ func makeRoom[T any](names map[string]T, limit int) {
 }
 
 func (h *hold) examinesNextTransaction(dialect Dialect) bool {
-	if dialect == SQLite || h.allowed&allowsNoTable != 0 {
+	if dialect == SQLite || h.allowedWarnings&allowsNoTable != 0 {
 		return false
 	}
 	number := fencedTransactionCount.Add(1)
-	return h.session.config.Strict || number <= examinedFirst || number%examinedInterval == 0
+	return h.session.config.Strict || number <= initialChecks || number%checkInterval == 0
 }
 
-// examine runs the application's work and checks the tag. It warns or fails if the work did not use the transaction.
-func (h *hold) examine(ctx context.Context, tx Transaction, dialect Dialect, tag string, work func() error) error {
+// runAndCheckActivity runs the application's work and checks the tag. It warns or fails if the work did not use the
+// transaction.
+func (h *hold) runAndCheckActivity(ctx context.Context, tx Transaction, dialect Dialect, tag string,
+	work func() error) error {
 	examine := examineInMySQL
 	if dialect == PostgreSQL {
 		examine = examineInPostgreSQL
@@ -106,7 +108,7 @@ func (h *hold) examine(ctx context.Context, tx Transaction, dialect Dialect, tag
 		return err
 	case h.session.config.Strict:
 		return &Error{Name: h.name, Kind: ErrUnsafeTransaction, Reason: unusedTransaction}
-	case h.session.client.warned.mayWarn(h.name):
+	case h.session.client.warningTimes.mayWarn(h.name):
 		h.session.client.warn("plumeria: '%s': %s", h.name, unusedTransaction)
 	}
 	return nil

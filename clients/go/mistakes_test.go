@@ -6,7 +6,7 @@ import (
 )
 
 func TestAWarningAboutOneLockNeverHidesAnother(t *testing.T) {
-	var w warned
+	var w warningTimes
 	for i := range 3 * warnedNamesMax {
 		equal(t, w.mayWarn(fmt.Sprint(i)), true)
 		equal(t, w.mayWarn(fmt.Sprint(i)), false)
@@ -16,6 +16,6 @@ func TestAWarningAboutOneLockNeverHidesAnother(t *testing.T) {
 
 func TestAnUnknownWarningIsInvalid(t *testing.T) {
 	client := commonCluster(t).connect(t, Config{})
-	expect(t, errorOf(client.Acquire(limited(t), t.Name(), Allow("no_table"))), ErrInvalid, "no-table")
-	expect(t, errorOf(client.Semaphore(t.Name(), 1).WithAllow("").Acquire(limited(t))), ErrInvalid, "no-table")
+	expect(t, errorOf(client.Acquire(testContext(t), t.Name(), Allow("no_table"))), ErrInvalid, "no-table")
+	expect(t, errorOf(client.Semaphore(t.Name(), 1).WithAllow("").Acquire(testContext(t))), ErrInvalid, "no-table")
 }

@@ -12,8 +12,8 @@ type observation struct {
 	kind  UseKind
 	names []string
 	// Monotonic times of the call and of the grant.
-	began, granted time.Duration
-	isGranted      bool
+	calledAt, grantedAt time.Duration
+	isGranted           bool
 }
 
 // observeWait wraps [withSession] for an acquire that was not served from the cache. It sets o.observation first.
@@ -30,7 +30,7 @@ func observeWait[T any](ctx context.Context, c *Client, o *options, kind UseKind
 	if c.config.Listener == nil {
 		return acquire()
 	}
-	own := &observation{kind: kind, names: names, began: c.config.clock().mono}
+	own := &observation{kind: kind, names: names, calledAt: c.config.clock().mono}
 	o.observation = own
 	defer c.countWait(own)()
 	end := c.beginSpan(ctx, names[0], kind)
@@ -113,7 +113,7 @@ func outcomeOfFailure(kind UseKind, err error) Outcome {
 }
 
 func (o *observation) reportFailure(c *Client, outcome Outcome) {
-	o.report(c, outcome, c.config.clock().mono-o.began, 0)
+	o.report(c, outcome, c.config.clock().mono-o.calledAt, 0)
 }
 
 func (o *observation) report(c *Client, outcome Outcome, wait, hold time.Duration) {
@@ -132,7 +132,7 @@ func (h *hold) reportEnd() {
 	case errTransferred:
 		outcome = OutcomeTransferred
 	}
-	o.report(h.session.client, outcome, o.granted-o.began, h.session.now.mono-o.granted)
+	o.report(h.session.client, outcome, o.grantedAt-o.calledAt, h.session.now.mono-o.grantedAt)
 }
 
 // reportUnstartedJob handles a job that acquired its lock but never ran, and reports it as a call that was not granted.

@@ -20,10 +20,11 @@ func clientBeforeBoundary(t *testing.T, early time.Duration) (client *Client, bo
 
 func TestAJobThatIsCalledEarlyWaitsForItsPeriod(t *testing.T) {
 	client, boundary := clientBeforeBoundary(t, 900*time.Millisecond)
-	once := must(client.RunOnce(limited(t), t.Name(), Schedule{Period: time.Hour}, func(context.Context, Run) error {
-		equal(t, int64(client.config.clock().wall) >= boundary.UnixNano(), true)
-		return nil
-	}))(t)
+	once := must(client.RunOnce(testContext(t), t.Name(), Schedule{Period: time.Hour},
+		func(context.Context, Run) error {
+			equal(t, int64(client.config.clock().wall) >= boundary.UnixNano(), true)
+			return nil
+		}))(t)
 	equal(t, once.Ran, true)
 	equal(t, once.Period.Start.Equal(boundary), true)
 }
@@ -36,5 +37,5 @@ func TestCancellingTheWaitForAPeriodLeavesItUnmarked(t *testing.T) {
 	_, err := client.RunOnce(ctx, t.Name(), hourly, idle)
 	expect(t, err, context.Canceled, "period to start")
 	expect(t, err, ErrNotStarted, "")
-	equal(t, must(client.RunOnce(limited(t), t.Name(), hourly, idle))(t).Ran, true)
+	equal(t, must(client.RunOnce(testContext(t), t.Name(), hourly, idle))(t).Ran, true)
 }

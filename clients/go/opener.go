@@ -21,15 +21,15 @@ type opener struct {
 	mu      sync.Mutex
 	request wire.Session
 	// When the nonce was first sent, or nil before the first request.
-	first *instant
+	firstSentAt *instant
 	// Requests that were sent along with a hello, and that no greeting has picked up yet.
-	early map[*wire.Conn]sentOpen
+	earlyRequests map[*wire.Conn]sentOpen
 	// Results of the successful greetings.
-	results map[*wire.Conn]opened
+	results map[*wire.Conn]openedSession
 }
 
-// opened is a new session.
-type opened struct {
+// openedSession is a new session.
+type openedSession struct {
 	session uint64
 	nonce   wire.Uint128
 	lease   lease
@@ -37,30 +37,31 @@ type opened struct {
 
 func newOpener(c *Client) *opener {
 	host, _ := os.Hostname()
-	return &opener{client: c, early: map[*wire.Conn]sentOpen{}, results: map[*wire.Conn]opened{}, request: wire.Session{
-		Lease: c.config.Lease, LockDelay: c.config.LockDelay,
-		Client: cut(c.config.Name), Host: cut(host), PID: uint32(os.Getpid()),
-	}}
+	return &opener{client: c, earlyRequests: map[*wire.Conn]sentOpen{}, results: map[*wire.Conn]openedSession{},
+		request: wire.Session{
+			Lease: c.config.Lease, LockDelay: c.config.LockDelay,
+			Client: sanitizeName(c.config.Name), Host: sanitizeName(host), PID: uint32(os.Getpid()),
+		}}
 }
 
 // nextRequest switches to a new nonce once half the lease has passed.
 func (o *opener) nextRequest() (request wire.Session, first instant) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if now := o.client.config.clock(); o.first == nil || now.mono-o.first.mono > o.request.Lease/2 {
+	if now := o.client.config.clock(); o.firstSentAt == nil || now.mono-o.firstSentAt.mono > o.request.Lease/2 {
 		var nonce [16]byte
 		rand.Read(nonce[:])
 		o.request.Nonce = wire.Uint128{Low: binary.LittleEndian.Uint64(nonce[:8]), High: binary.LittleEndian.Uint64(nonce[8:])}
-		o.first = &now
+		o.firstSentAt = &now
 	}
-	return o.request, *o.first
+	return o.request, *o.firstSentAt
 }
 
 // sentOpen is an in-flight request to open a session.
 type sentOpen struct {
-	nonce wire.Uint128
-	first instant
-	await func(context.Context) (wire.Opened, error)
+	nonce       wire.Uint128
+	firstSentAt instant
+	await       func(context.Context) (wire.Opened, error)
 }
 
 func (o *opener) send(conn *wire.Conn) sentOpen {
@@ -77,14 +78,14 @@ func (o *opener) sendEarly(conn *wire.Conn) {
 	sent := o.send(conn)
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.early[conn] = sent
+	o.earlyRequests[conn] = sent
 }
 
 // takeEarlyOrSend returns the request that was sent with this connection's hello, or else sends a new one.
 func (o *opener) takeEarlyOrSend(conn *wire.Conn) sentOpen {
 	o.mu.Lock()
-	sent, isSent := o.early[conn]
-	delete(o.early, conn)
+	sent, isSent := o.earlyRequests[conn]
+	delete(o.earlyRequests, conn)
 	o.mu.Unlock()
 	if isSent {
 		return sent
@@ -103,25 +104,25 @@ func (o *opener) greet(conn *wire.Conn) error {
 	return err
 }
 
-func (o *opener) openedOn(conn *wire.Conn) opened {
+func (o *opener) openedOn(conn *wire.Conn) openedSession {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.results[conn]
 }
 
-func (o *opener) open(ctx context.Context, conn *wire.Conn) (opened, error) {
+func (o *opener) open(ctx context.Context, conn *wire.Conn) (openedSession, error) {
 	sent := o.takeEarlyOrSend(conn)
 	answer, err := sent.await(ctx)
 	if refusal, ok := errors.AsType[*wire.Refusal](err); ok && finalError(refusal) != nil {
-		return opened{}, final{refused(ErrDenied, refusal)}
+		return openedSession{}, final{refused(ErrDenied, refusal)}
 	} else if err != nil {
-		return opened{}, err
+		return openedSession{}, err
 	}
 	if answer.Lease < leaseMin || answer.Lease > leaseMax {
-		return opened{}, fmt.Errorf("the primary granted an invalid lease of %v; please report this bug",
+		return openedSession{}, fmt.Errorf("the primary granted an invalid lease of %v; please report this bug",
 			readable(answer.Lease))
 	}
-	own := opened{answer.Session, sent.nonce, lease{length: answer.Lease, start: sent.first}}
+	own := openedSession{answer.Session, sent.nonce, lease{length: answer.Lease, start: sent.firstSentAt}}
 	err = o.client.renewIfLate(ctx, conn, own.session, &own.lease)
 	return own, err
 }
@@ -143,8 +144,8 @@ func (c *Client) renewIfLate(ctx context.Context, conn *wire.Conn, session uint6
 	return nil
 }
 
-// cut turns text into a valid client or host name.
-func cut(text string) string {
+// sanitizeName turns text into a valid client or host name.
+func sanitizeName(text string) string {
 	text = strings.ToValidUTF8(text, "\ufffd")
 	if len(text) > nameMaxBytes {
 		text = strings.ToValidUTF8(text[:nameMaxBytes], "")

@@ -32,8 +32,8 @@ const (
 
 // A submission is filled in this order. Each kind of request gets a share, so that none is starved under load.
 var shares = [...]struct {
-	priority priority
-	most     int
+	priority    priority
+	maxRequests int
 }{{freeing, 192}, {repeating, 48}, {asking, wire.SubmissionMax}, {freeing, wire.SubmissionMax}}
 
 // requester is a lock or a permit.
@@ -62,11 +62,11 @@ func (t *outboxEntry) whenWritten() chan struct{} {
 // request keeps its number until it has an outcome, so the cluster executes it only once (L20).
 type request struct {
 	wire.Request
-	answered func(number uint64, outcome wire.Outcome)
+	onOutcome func(number uint64, outcome wire.Outcome)
 	// Returns the request to send when this one must be resent. If nil, the request itself is resent.
-	repeated   func() *request
-	isAnswered bool
-	written    chan struct{}
+	buildResend func() *request
+	isAnswered  bool
+	written     chan struct{}
 }
 
 // outbox holds a session's outgoing requests. The session's mutex guards it.
@@ -75,12 +75,12 @@ type outbox struct {
 	// Indexed by priority. The values are of type *outboxEntry.
 	due [asking + 1]list.List
 	// Requests to resend, because their submission was rejected or their connection closed.
-	again []*request
+	resendQueue []*request
 	// Requests from the floor onwards, sorted by number.
-	window []*request
-	last   uint64
+	window     []*request
+	lastNumber uint64
 	// Number of users waiting for a write.
-	awaited atomic.Int32
+	writeWaiters atomic.Int32
 }
 
 // setDue adds a requester, or removes one whose users have given up (C7).
@@ -105,8 +105,8 @@ func (o *outbox) hasDue() bool {
 // writeWait passes. In the last case, it marks the link as stalled.
 func (o *outbox) awaitWrites(writes []chan struct{}) {
 	k := o.session.link
-	o.awaited.Add(1)
-	defer o.awaited.Add(-1)
+	o.writeWaiters.Add(1)
+	defer o.writeWaiters.Add(-1)
 	o.session.mu.Unlock()
 	timeout := time.After(writeWait)
 	for _, written := range writes {
@@ -124,8 +124,8 @@ func (o *outbox) awaitWrites(writes []chan struct{}) {
 }
 
 func (o *outbox) number(command wire.Command, answered func(uint64, wire.Outcome)) *request {
-	o.last++
-	r := &request{Number: o.last, Command: command, answered: answered}
+	o.lastNumber++
+	r := &request{Number: o.lastNumber, Command: command, onOutcome: answered}
 	o.window = append(o.window, r)
 	return r
 }
@@ -135,26 +135,26 @@ func (o *outbox) floor() uint64 {
 	for len(o.window) > 0 && o.window[0].isAnswered {
 		o.window[0], o.window = nil, o.window[1:]
 	}
-	return o.last + 1 - uint64(len(o.window))
+	return o.lastNumber + 1 - uint64(len(o.window))
 }
 
 // take returns the requests for the next submission.
 func (o *outbox) take(onlyFrees bool) []*request {
 	var batch []*request
-	for len(batch) < wire.SubmissionMax && len(o.again) > 0 {
-		r := o.again[0]
-		if r.repeated != nil {
-			r = r.repeated()
+	for len(batch) < wire.SubmissionMax && len(o.resendQueue) > 0 {
+		r := o.resendQueue[0]
+		if r.buildResend != nil {
+			r = r.buildResend()
 		}
 		batch = append(batch, r)
-		o.again = o.again[1:]
+		o.resendQueue = o.resendQueue[1:]
 	}
-	hasRoom := func() bool { return len(batch) < wire.SubmissionMax && o.last+1 < o.floor()+wire.RequestWindow }
+	hasRoom := func() bool { return len(batch) < wire.SubmissionMax && o.lastNumber+1 < o.floor()+wire.RequestWindow }
 	for _, share := range shares {
 		if onlyFrees && share.priority != freeing {
 			continue
 		}
-		for due, left := &o.due[share.priority], share.most; left > 0 && due.Len() > 0 && hasRoom(); left-- {
+		for due, left := &o.due[share.priority], share.maxRequests; left > 0 && due.Len() > 0 && hasRoom(); left-- {
 			next := due.Front().Value.(*outboxEntry)
 			o.setDue(next, notDue)
 			if r := next.owner.nextRequest(); r != nil {
@@ -172,18 +172,18 @@ func (k *link) submit() (written []chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	// Return before onEntered, so that writing a keep-alive does not wake a resting timer.
-	if !s.outbox.hasDue() && len(s.outbox.again) == 0 {
+	if !s.outbox.hasDue() && len(s.outbox.resendQueue) == 0 {
 		return nil
 	}
 	s.onEntered()
 	limit := submissionsMax
-	if s.outbox.awaited.Load() > 0 {
+	if s.outbox.writeWaiters.Load() > 0 {
 		limit = urgentSubmissionsMax
 	}
 	for s.link == k && len(k.submissions) < limit && s.now.mono >= k.busyUntil {
 		// Acquires leave most of the window to releases.
 		onlyFrees := k.requestsInFlight() >= submissionsMax*wire.SubmissionMax
-		sent := &submission{requests: s.outbox.take(onlyFrees), sent: s.now.mono}
+		sent := &submission{requests: s.outbox.take(onlyFrees), sentAt: s.now.mono}
 		if len(sent.requests) == 0 {
 			break
 		}
@@ -212,7 +212,7 @@ func (k *link) requestsInFlight() (count int) {
 // submission is a batch of requests in flight.
 type submission struct {
 	requests []*request
-	sent     time.Duration
+	sentAt   time.Duration
 }
 
 func (k *link) onSubmitted(sent *submission, outcomes []wire.Outcome, refusal *wire.Refusal) {
@@ -223,7 +223,7 @@ func (k *link) onSubmitted(sent *submission, outcomes []wire.Outcome, refusal *w
 	}
 	k.submissions = without(k.submissions, sent)
 	if refusal != nil {
-		s.outbox.again = append(s.outbox.again, sent.requests...)
+		s.outbox.resendQueue = append(s.outbox.resendQueue, sent.requests...)
 		k.busyUntil = s.now.mono + busyPause
 		s.after(busyPause, s.wake)
 		k.onRefusal(refusal)
@@ -231,7 +231,7 @@ func (k *link) onSubmitted(sent *submission, outcomes []wire.Outcome, refusal *w
 	}
 	k.hasServed = true
 	k.isStalled = false
-	k.usualAnswer.add(s.now.mono - sent.sent)
+	k.averageSubmitTime.add(s.now.mono - sent.sentAt)
 	for i, r := range sent.requests {
 		if outcomes[i].Kind == wire.SessionGone {
 			s.end(errSessionGone)
@@ -240,13 +240,13 @@ func (k *link) onSubmitted(sent *submission, outcomes []wire.Outcome, refusal *w
 		if outcomes[i].Kind == wire.LimitReached && r.Command.OnlyFrees() {
 			// A full cluster shrinks the request window. This request holds back the floor, so the window will eventually reach
 			// it.
-			s.outbox.again = append(s.outbox.again, r)
+			s.outbox.resendQueue = append(s.outbox.resendQueue, r)
 			continue
 		}
 		r.isAnswered = true
-		r.answered(r.Number, outcomes[i])
+		r.onOutcome(r.Number, outcomes[i])
 	}
-	if s.outbox.hasDue() || len(s.outbox.again) > 0 {
+	if s.outbox.hasDue() || len(s.outbox.resendQueue) > 0 {
 		s.wake()
 	}
 }

@@ -19,7 +19,8 @@ func TestL32ClientPacingMatchesTheSharedTraces(t *testing.T) {
 			ms := func(at int) time.Duration { return time.Duration(count(at)) * time.Millisecond }
 			if k == nil {
 				c := &Client{config: Config{Lease: ms(1)}}
-				k = &link{session: &session{client: c, config: &c.config, lease: lease{length: ms(1)}}, lot: float64(count(2)) / 100}
+				k = &link{session: &session{client: c, config: &c.config, lease: lease{length: ms(1)}},
+					jitterFraction: float64(count(2)) / 100}
 				continue
 			}
 			s, found := k.session, time.Duration(-1)
@@ -28,7 +29,8 @@ func TestL32ClientPacingMatchesTheSharedTraces(t *testing.T) {
 				s.pace.onRenewed(ms(1), ms(2), s.lease)
 				found = s.pace.spread
 			case "interval":
-				s.waiting, k.keepAlives, s.pace.lastKeepAlive = count(1), make([]*instant, count(2)), time.Hour
+				s.waitingCount, k.keepAliveSendTimes, s.pace.lastKeepAliveAt =
+					count(1), make([]*instant, count(2)), time.Hour
 				found = k.nextKeepAlive() - time.Hour
 			case "timeout":
 				found = s.silenceTimeout()
@@ -39,13 +41,13 @@ func TestL32ClientPacingMatchesTheSharedTraces(t *testing.T) {
 			case "late":
 				found = s.renewalDue()
 			case "answered":
-				k.usualAnswer.add(ms(1))
+				k.averageSubmitTime.add(ms(1))
 				found = k.suspicionTimeout()
 			case "status":
-				k.usualStatus.add(ms(1))
+				k.averageStatusTime.add(ms(1))
 				found = k.suspicionTimeout()
 			case "pause":
-				found = s.pace.retryPause(count(1), k.lot, retryPauseLimit(s.lease.length))
+				found = s.pace.retryPause(count(1), k.jitterFraction, retryPauseLimit(s.lease.length))
 			case "quiet":
 				found = s.pace.quietTime()
 			case "probe":
@@ -57,9 +59,9 @@ func TestL32ClientPacingMatchesTheSharedTraces(t *testing.T) {
 			case "redial":
 				found = redialInterval(s.lease.length)
 			case "delay":
-				found = s.pace.jitter(searchDelayMax, k.lot)
+				found = s.pace.jitter(searchDelayMax, k.jitterFraction)
 			case "upkeep":
-				found = s.pace.firstUpkeepAge(s.lease.length, count(1) == 1, k.lot)
+				found = s.pace.firstUpkeepAge(s.lease.length, count(1) == 1, k.jitterFraction)
 			case "refill":
 				found = refillDelay(count(1))
 			case "blind":

@@ -151,7 +151,8 @@ func TestC12SeededPanicsExitsAndCancellationsLeaveNoLockAndNoValidGuard(t *testi
 	until(t, "no user and no lock", client, func(s *session) bool {
 		s.evict(&s.cache.explicit, 0)
 		s.settle()
-		return s.holds.Len()+s.waiting+len(s.locks)+len(s.permits.all)+len(s.staleSections)+len(s.yielding) == 0
+		return s.holds.Len()+s.waitingCount+len(s.locks)+len(s.permits.all)+
+			len(s.staleSections)+len(s.yieldingLocks) == 0
 	})
 	watch := c.connect(t, Config{}).Watch("")
 	expectEvents(t, watch, EventState)
@@ -165,7 +166,8 @@ func TestC12SeededPanicsExitsAndCancellationsLeaveNoLockAndNoValidGuard(t *testi
 
 func TestC12ALockLossCallsNoMethodOfTheApplicationsContext(t *testing.T) {
 	client := commonCluster(t).connectForOutage(t, Config{})
-	ctx := &failingContext{Context: limited(t), fail: func() { t.Error("the client calls the program with its mutex") }}
+	ctx := &failingContext{Context: testContext(t),
+		fail: func() { t.Error("the client calls the program with its mutex") }}
 	expect(t, client.Do(ctx, t.Name(), func(context.Context, *Guard) error {
 		ctx.callsLeft.Store(1)
 		client.outage(t)

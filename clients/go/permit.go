@@ -12,23 +12,23 @@ type permits struct {
 	// A try must not fail because of the session's own pending releases, so it waits for earlier ones. Each semaphore's
 	// line contains the abandoned permits whose releases are unanswered, and the tries queued behind them. The values are
 	// of type *permit, and no line is empty.
-	lines    map[string]*list.List
+	queues   map[string]*list.List
 	byNumber map[uint64]*permit
 	// Total weight of the validly held permits of each semaphore. Zero entries are removed.
-	taken map[string]int64
+	heldWeights map[string]int64
 }
 
 func newPermits() permits {
 	return permits{
-		all: map[*permit]struct{}{}, lines: map[string]*list.List{}, byNumber: map[uint64]*permit{},
-		taken: map[string]int64{},
+		all: map[*permit]struct{}{}, queues: map[string]*list.List{}, byNumber: map[uint64]*permit{},
+		heldWeights: map[string]int64{},
 	}
 }
 
 func (all *permits) addTaken(name string, weight int) {
-	all.taken[name] += int64(weight)
-	if all.taken[name] == 0 {
-		delete(all.taken, name)
+	all.heldWeights[name] += int64(weight)
+	if all.heldWeights[name] == 0 {
+		delete(all.heldWeights, name)
 	}
 }
 
@@ -48,9 +48,9 @@ type permit struct {
 	// The client must resend the queued acquire (L11).
 	isStale bool
 	// The request must be released. If the caller is still waiting, a new one follows.
-	mustRelease bool
-	isPending   bool
-	sending     outboxEntry
+	mustRelease       bool
+	hasPendingRequest bool
+	outboxEntry       outboxEntry
 	// The server has queued the request (C6).
 	wasQueued bool
 	// Its place in the semaphore's line, or nil.
@@ -60,8 +60,8 @@ type permit struct {
 func (p *permit) join() {
 	all := &p.session.permits
 	all.all[p] = struct{}{}
-	p.sending.owner = p
-	if p.inUse != nil && all.lines[p.name] != nil {
+	p.outboxEntry.owner = p
+	if p.inUse != nil && all.queues[p.name] != nil {
 		p.enterQueue()
 	}
 	p.settle()
@@ -82,7 +82,7 @@ func (p *permit) abandon() {
 }
 
 func (p *permit) enterQueue() {
-	lines := p.session.permits.lines
+	lines := p.session.permits.queues
 	if lines[p.name] == nil {
 		lines[p.name] = list.New()
 	}
@@ -96,7 +96,7 @@ func (p *permit) leaveQueue() {
 	if p.place == nil {
 		return
 	}
-	lines := p.session.permits.lines
+	lines := p.session.permits.queues
 	line := lines[p.name]
 	line.Remove(p.place)
 	p.place = nil
@@ -115,7 +115,7 @@ func (p *permit) leaveQueue() {
 func (p *permit) settle() {
 	s := p.session
 	s.onToken(p.token)
-	if p.isPending || s.ended != nil {
+	if p.hasPendingRequest || s.endCause != nil {
 		return
 	}
 	if p.token != 0 && !p.mustRelease && s.isLive && p.end(nil) {
@@ -128,12 +128,12 @@ func (p *permit) settle() {
 		p.leaveQueue()
 	}
 	_, due := p.nextStep()
-	s.outbox.setDue(&p.sending, due)
+	s.outbox.setDue(&p.outboxEntry, due)
 }
 
 func (p *permit) nextStep() (func(*permit) *request, priority) {
 	switch {
-	case p.isPending:
+	case p.hasPendingRequest:
 	case p.number == 0 && !p.isOver && p.place == nil:
 		return (*permit).ask, asking
 	case p.number != 0 && p.mustRelease:
@@ -149,7 +149,7 @@ func (p *permit) nextRequest() *request {
 	if step == nil {
 		return nil
 	}
-	p.isPending = true
+	p.hasPendingRequest = true
 	return step(p)
 }
 
@@ -160,7 +160,7 @@ func (p *permit) ask() *request {
 	}
 	p.isStale = false
 	if p.number != 0 {
-		return &request{Number: p.number, Command: command, answered: p.onAcquire}
+		return &request{Number: p.number, Command: command, onOutcome: p.onAcquire}
 	}
 	r := p.session.outbox.number(command, p.onAcquire)
 	p.number = r.Number
@@ -169,7 +169,7 @@ func (p *permit) ask() *request {
 }
 
 func (p *permit) onAcquire(_ uint64, outcome wire.Outcome) {
-	p.isPending = false
+	p.hasPendingRequest = false
 	switch outcome.Kind {
 	case wire.PermitGranted:
 		p.token, p.slot = outcome.Token, outcome.Slot
@@ -190,7 +190,7 @@ func (p *permit) onAcquire(_ uint64, outcome wire.Outcome) {
 func (p *permit) release() *request {
 	command := wire.Command{Kind: wire.ReleasePermit, Name: p.name, Acquire: p.number}
 	return p.session.outbox.number(command, func(uint64, wire.Outcome) {
-		p.isPending = false
+		p.hasPendingRequest = false
 		p.forget()
 		p.settle()
 	})

@@ -48,7 +48,7 @@ func (s *session) skipsFirstQuestion(wanted []wantedLock) bool {
 			return true
 		}
 	}
-	return s.refusesUsers != nil || s.successfulTries.Load() >= successesToSkip
+	return s.acquireError != nil || s.successfulTries.Load() >= successesToSkip
 }
 
 func (s *session) countTry(hasSucceeded bool) {
@@ -125,5 +125,5 @@ func (l *lock) isUsedByApplication() bool {
 
 // isUsedByApplication reports whether the hold is valid and in the application's hands.
 func (h *hold) isUsedByApplication() bool {
-	return h.err == nil && !h.isUnused && h.session.isLive && h.left() > 0
+	return h.err == nil && !h.isUnused && h.session.isLive && h.remaining() > 0
 }

@@ -22,13 +22,13 @@ func reportsInUse(client *Client, name string, mode Mode) bool {
 
 func TestL45ATryOnALockInUseSubmitsNoRequest(t *testing.T) {
 	c, name, n := commonCluster(t), t.Name(), new(network)
-	must(c.connect(t, Config{}).Acquire(limited(t), name))(t)
+	must(c.connect(t, Config{}).Acquire(testContext(t), name))(t)
 	for _, locks := range []map[string]Mode{{name: Shared}, {name: Exclusive, name + "/free": Exclusive}} {
 		client, counts := c.connect(t, Config{Dial: n.dial}), countResponses(n)
 		// On a busy machine, the answer can arrive after the try has stopped waiting for it.
 		eventually(t, "a try without a request", func() bool {
 			submissions := counts[submitCall].Load()
-			expect(t, errorOf(client.TryAcquireAll(limited(t), locks)), ErrInUse, name)
+			expect(t, errorOf(client.TryAcquireAll(testContext(t), locks)), ErrInUse, name)
 			return counts[submitCall].Load() == submissions
 		})
 	}
@@ -39,20 +39,20 @@ func TestAClientAsksBeforeATryUnlessItsLastTriesHaveSucceeded(t *testing.T) {
 	client, counts := commonCluster(t).connect(t, Config{Dial: n.dial}), countResponses(n)
 	tryFreeLocks := func(from, to int) {
 		for i := from; i < to; i++ {
-			must(client.TryAcquire(limited(t), fmt.Sprint(t.Name(), i)))(t)
+			must(client.TryAcquire(testContext(t), fmt.Sprint(t.Name(), i)))(t)
 		}
 	}
 	tryFreeLocks(0, 20)
 	before := counts[inUseCall].Load()
 	equal(t, before <= successesToSkip, true)
-	expect(t, errorOf(client.TryAcquire(limited(t), t.Name()+"0")), ErrInUse, t.Name())
+	expect(t, errorOf(client.TryAcquire(testContext(t), t.Name()+"0")), ErrInUse, t.Name())
 	tryFreeLocks(20, 28)
 	equal(t, counts[inUseCall].Load() > before, true)
 }
 
 func TestL45AQueuedTryKeepsAskingUntilTheLockIsReportedInUse(t *testing.T) {
 	c, name, n := commonCluster(t), t.Name(), new(network)
-	must(c.connect(t, Config{}).Acquire(limited(t), name))(t)
+	must(c.connect(t, Config{}).Acquire(testContext(t), name))(t)
 	client := c.connect(t, Config{Dial: n.dial})
 	var answers atomic.Int32
 	n.setFilter(func(method byte, answer []byte) []byte {
@@ -63,7 +63,7 @@ func TestL45AQueuedTryKeepsAskingUntilTheLockIsReportedInUse(t *testing.T) {
 	})
 	eventually(t, "a try that ends with its third answer", func() bool {
 		answers.Store(0)
-		expect(t, errorOf(client.TryAcquire(limited(t), name)), ErrInUse, name)
+		expect(t, errorOf(client.TryAcquire(testContext(t), name)), ErrInUse, name)
 		waitForLockState(t, client, name, 1, 0)
 		return answers.Load() == 3
 	})
@@ -75,7 +75,7 @@ func TestL45OnlyAValidGuardThatConflictsIsInUse(t *testing.T) {
 	use(t, client, name)
 	equal(t, reportsInUse(client, name, Exclusive), false)
 
-	first := must(client.Acquire(limited(t), name, Shared, MaxHold(time.Minute)))(t)
+	first := must(client.Acquire(testContext(t), name, Shared, MaxHold(time.Minute)))(t)
 	use(t, client, name, Shared)
 	equal(t, reportsInUse(client, name, Exclusive), true)
 	equal(t, reportsInUse(client, name, Shared), false)
@@ -85,7 +85,7 @@ func TestL45OnlyAValidGuardThatConflictsIsInUse(t *testing.T) {
 	equal(t, reportsInUse(client, name, Exclusive), false)
 	expect(t, first.Release(), ErrLost, "maximum hold")
 
-	must(client.Acquire(limited(t), name))(t).ValidFor()
+	must(client.Acquire(testContext(t), name))(t).ValidFor()
 	equal(t, reportsInUse(client, name, Shared), true)
 	clock.wall.Add(int64(2 * time.Hour))
 	equal(t, reportsInUse(client, name, Shared), false)
@@ -103,7 +103,7 @@ func TestL45AJobUsesItsLockOnlyWhileItsWorkRuns(t *testing.T) {
 		return answer
 	})
 	failure := errors.New("the job has failed")
-	_, err := client.RunOnce(limited(t), name, Schedule{Period: periodMax}, func(context.Context, Run) error {
+	_, err := client.RunOnce(testContext(t), name, Schedule{Period: periodMax}, func(context.Context, Run) error {
 		answers <- reportsInUse(client, name, Exclusive)
 		return failure
 	})
@@ -137,8 +137,8 @@ func TestL45ALockIsNotReportedInUseAfterItsRelease(t *testing.T) {
 		holder := c.connect(t, Config{Caching: caching})
 		// On a busy machine, the try can give up before the lock has changed hands.
 		eventually(t, "a try that succeeds", func() bool {
-			check(t, holder.Do(limited(t), name, func(context.Context, *Guard) error { return nil }))
-			guard, err := client.TryAcquire(limited(t), name)
+			check(t, holder.Do(testContext(t), name, func(context.Context, *Guard) error { return nil }))
+			guard, err := client.TryAcquire(testContext(t), name)
 			equal(t, yeses.Load(), 0)
 			return err == nil && guard.Release() == nil
 		})
@@ -147,9 +147,9 @@ func TestL45ALockIsNotReportedInUseAfterItsRelease(t *testing.T) {
 
 func TestL45ATryReturnsEvenIfTheHolderIsSilent(t *testing.T) {
 	c, name, n := commonCluster(t), t.Name(), &network{filter: withoutNotices}
-	must(c.connect(t, Config{Dial: n.dial}).Acquire(limited(t), name))(t)
+	must(c.connect(t, Config{Dial: n.dial}).Acquire(testContext(t), name))(t)
 	client := c.connect(t, Config{})
-	err := errorOf(client.TryAcquire(limited(t), name))
+	err := errorOf(client.TryAcquire(testContext(t), name))
 	expect(t, err, ErrInUse, name)
 	equal(t, errors.Is(err, context.DeadlineExceeded), false)
 	waitForLockState(t, client, name, 1, 0)
@@ -160,7 +160,7 @@ func TestL45AClaimSkipsTheInUseCheck(t *testing.T) {
 	client, counts := c.connect(t, Config{Dial: n.dial}), countResponses(n)
 	ticket := park(t, client)
 	holder := c.connect(t, Config{})
-	equal(t, must(holder.TryAcquire(limited(t), t.Name(), Ticket(ticket)))(t).IsClaimed(), true)
-	expect(t, errorOf(client.Claim(limited(t), ticket, MaxWait(0))), ErrTicketSpent, "")
+	equal(t, must(holder.TryAcquire(testContext(t), t.Name(), Ticket(ticket)))(t).IsClaimed(), true)
+	expect(t, errorOf(client.Claim(testContext(t), ticket, MaxWait(0))), ErrTicketSpent, "")
 	equal(t, counts[inUseCall].Load(), 0)
 }

@@ -6,9 +6,9 @@ import "example.org/plumeria/clients/go/internal/wire"
 // Each link has its own.
 type waitCheck struct {
 	// A version whose list contained all queued acquires, or nil.
-	checked *uint64
+	checkedVersion *uint64
 	// Whether the list needs to be fetched, and whether a request for it is outstanding.
-	isDue, isAsked bool
+	isDue, isFetching bool
 }
 
 // queuedAcquire belongs to a lock or to a permit.
@@ -29,7 +29,7 @@ func (p *permit) askAgain() {
 
 // queued returns the acquires that are waiting in the primary's queues, in no particular order.
 func (s *session) queued() (all []queuedAcquire) {
-	if s.waiting == 0 {
+	if s.waitingCount == 0 {
 		return nil
 	}
 	for _, l := range s.locks {
@@ -47,7 +47,7 @@ func (s *session) queued() (all []queuedAcquire) {
 
 // onWaitsVersion schedules a check if a renewal reports a version that has not been checked.
 func (k *link) onWaitsVersion(version *uint64) {
-	if c := &k.waits; version != nil && !c.isAsked && (c.checked == nil || *c.checked != *version) {
+	if c := &k.waits; version != nil && !c.isFetching && (c.checkedVersion == nil || *c.checkedVersion != *version) {
 		c.isDue = true
 	}
 }
@@ -56,22 +56,22 @@ func (k *link) onWaitsVersion(version *uint64) {
 func (k *link) checkWaits() {
 	s := k.session
 	c := &k.waits
-	if !c.isDue || c.isAsked {
+	if !c.isDue || c.isFetching {
 		return
 	}
-	if c.isDue, c.isAsked = false, len(s.queued()) > 0; !c.isAsked {
+	if c.isDue, c.isFetching = false, len(s.queued()) > 0; !c.isFetching {
 		return
 	}
 	send(k, wire.ListWaits(s.id), func(waits wire.Waits, refusal *wire.Refusal) {
-		if c.isAsked = false; refusal != nil {
+		if c.isFetching = false; refusal != nil {
 			c.isDue = true
 			k.onRefusal(refusal)
 			return
 		}
-		c.checked = &waits.Version
+		c.checkedVersion = &waits.Version
 		for _, acquire := range s.queued() {
 			if waits.Lacks(acquire.number) {
-				c.checked = nil
+				c.checkedVersion = nil
 				acquire.owner.askAgain()
 			}
 		}

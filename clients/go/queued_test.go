@@ -25,7 +25,7 @@ func countResponses(n *network) *[256]atomic.Int64 {
 }
 
 func waitForPermits(t *testing.T, client *Client, name string, count int) (last *future[*Permit]) {
-	ctx := limited(t)
+	ctx := testContext(t)
 	for range count {
 		last = start(func() (*Permit, error) { return client.Semaphore(name, 1).Acquire(ctx) })
 	}
@@ -35,7 +35,7 @@ func waitForPermits(t *testing.T, client *Client, name string, count int) (last 
 func TestL11IdleWaitersCauseNoRequestAndANewConnectionRepeatsNoAcquire(t *testing.T) {
 	c, name, n := ownCluster(t, 1, nil), t.Name(), new(network)
 	client := c.connect(t, Config{Dial: n.dial})
-	must(c.connect(t, Config{}).Semaphore(name, 1).Acquire(limited(t)))(t)
+	must(c.connect(t, Config{}).Semaphore(name, 1).Acquire(testContext(t)))(t)
 	waitForPermits(t, client, name, 10)
 	waitForQueuedPermits(t, client, 10)
 	counts := countResponses(n)
@@ -51,8 +51,8 @@ func TestL11IdleWaitersCauseNoRequestAndANewConnectionRepeatsNoAcquire(t *testin
 func TestAReleaseOvertakesTheAcquiresOfItsClient(t *testing.T) {
 	c, name, n := ownCluster(t, 1, nil), t.Name(), new(network)
 	client, count := c.connect(t, Config{Dial: n.dial, Lease: time.Hour}), 5000
-	permit := must(client.Semaphore(name, 1).Acquire(limited(t)))(t)
-	guard := must(client.Acquire(limited(t), name))(t)
+	permit := must(client.Semaphore(name, 1).Acquire(testContext(t)))(t)
+	guard := must(client.Acquire(testContext(t), name))(t)
 	// No acquire gets a response, so the floor does not advance.
 	var answers sync.WaitGroup
 	answers.Add(1)
@@ -80,7 +80,7 @@ func TestARunRecordsItsOutcome(t *testing.T) {
 		name, token := fmt.Sprint(t.Name(), i), uint64(0)
 		func() {
 			defer func() { equal(t, recover() != nil, test.work == nil) }()
-			client.RunOnce(limited(t), name, Schedule{Period: periodMax}, func(_ context.Context, run Run) error {
+			client.RunOnce(testContext(t), name, Schedule{Period: periodMax}, func(_ context.Context, run Run) error {
 				token = run.Guard.Token()
 				return test.work()
 			})
@@ -99,7 +99,7 @@ func (c *cluster) expectOutcome(t *testing.T, job string, token uint64, outcome 
 
 func TestAQuotaIsReportedImmediatelyAndRemovingARuleFailsItsWaits(t *testing.T) {
 	files := t.TempDir()
-	check(t, exec.Command(serverProgram(), "certs", files, "--member=1", "--client=app").Run())
+	check(t, exec.Command(serverBinary(), "certs", files, "--member=1", "--client=app").Run())
 	allow := func(prefix string) {
 		rule := "[[rule]]\nclient = 'app'\nprefix = '" + prefix + "'\nmay = ['acquire', 'list']\n" +
 			"quota = { sessions = 2, lock-entries = 16, watches = 0, marks = 0 }\n"
@@ -112,7 +112,7 @@ func TestAQuotaIsReportedImmediatelyAndRemovingARuleFailsItsWaits(t *testing.T) 
 	})
 	config := Config{Endpoints: c.endpoints, TLSCert: files + "/app.crt", TLSKey: files + "/app.key", TLSCA: files + "/ca.crt"}
 	config.ConnectTimeout = deadline
-	holder, client, ctx := c.connect(t, config), c.connect(t, config), limited(t)
+	holder, client, ctx := c.connect(t, config), c.connect(t, config), testContext(t)
 	for kind, err := range map[error]error{ErrDenied: errorOf(Connect(ctx, config)), ErrInvalid: errorOf(client.Watch("a").Next(ctx))} {
 		expect(t, err, ErrLimit, "quota")
 		expect(t, err, kind, "")
@@ -123,7 +123,7 @@ func TestAQuotaIsReportedImmediatelyAndRemovingARuleFailsItsWaits(t *testing.T) 
 	must(holder.Semaphore("a", 1).Acquire(ctx))(t)
 	lock, permit := acquiring(t, client, "a"), waitForPermits(t, client, "a", 1)
 	until(t, "checked waits", client, func(s *session) bool {
-		return len(s.queued()) == 2 && s.link != nil && s.link.waits.checked != nil
+		return len(s.queued()) == 2 && s.link != nil && s.link.waits.checkedVersion != nil
 	})
 	expect(t, errorOf(holder.Semaphore("a", 1).Acquire(ctx)), ErrLimit, "quota")
 	expect(t, errorOf(holder.Semaphore("another", 1).TryAcquire(ctx)), ErrLimit, "quota")

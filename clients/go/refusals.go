@@ -17,20 +17,20 @@ const (
 
 // refusals records when each lock's latest refusal was, or will be, returned to its caller.
 type refusals struct {
-	mu       sync.Mutex
-	returned map[string]time.Time
+	mu         sync.Mutex
+	returnedAt map[string]time.Time
 }
 
 // delayAfterRefusal records a refusal, and returns how long its caller must wait.
 func (r *refusals) delayAfterRefusal(name string, now time.Time) (pause time.Duration) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if now.Before(r.returned[name].Add(refusalPause)) {
+	if now.Before(r.returnedAt[name].Add(refusalPause)) {
 		pause = refusalPause
 	}
-	if r.returned == nil || len(r.returned) >= refusedNamesMax {
-		r.returned = map[string]time.Time{}
+	if r.returnedAt == nil || len(r.returnedAt) >= refusedNamesMax {
+		r.returnedAt = map[string]time.Time{}
 	}
-	r.returned[name] = now.Add(pause)
+	r.returnedAt[name] = now.Add(pause)
 	return pause
 }

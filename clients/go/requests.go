@@ -9,25 +9,25 @@ func (l *lock) nextRequest() *request {
 	if step == nil {
 		return nil
 	}
-	l.isPending = true
+	l.hasPendingRequest = true
 	return step(l)
 }
 
 // nextStep returns the method that builds the next request, or nil if none is needed.
 func (l *lock) nextStep() (func(*lock) *request, priority) {
 	switch w := l.front(); {
-	case l.isPending:
+	case l.hasPendingRequest:
 	case l.isReleasing:
 		// Only a single acquire may follow an unanswered release. A lock set could overtake the release and end its grant,
 		// and other requests are too rare to be worth hurrying.
-		isIdle := l.toRelease == 0 && l.grant == nil && l.place.number == 0 && !l.hasClaims
+		isIdle := l.tokenToRelease == 0 && l.grant == nil && l.place.number == 0 && !l.hasClaims
 		if isIdle && w != nil && !w.isSet() {
 			return (*lock).acquire, asking
 		}
-	case l.toRelease != 0:
+	case l.tokenToRelease != 0:
 		return (*lock).release, freeing
 	case l.grant != nil:
-		if l.grant.mustDowngrade && l.grant.token > l.forced {
+		if l.grant.mustDowngrade && l.grant.token > l.forcedToken {
 			return (*lock).downgrade, freeing
 		}
 	case l.hasClaims:
@@ -65,7 +65,7 @@ func (l *lock) isQueuedAcquireNeeded() bool {
 func (l *lock) ask(command wire.Command, handle func(number uint64, outcome wire.Outcome)) *request {
 	command.Name = l.name
 	return l.session.outbox.number(command, func(number uint64, outcome wire.Outcome) {
-		l.isPending = false
+		l.hasPendingRequest = false
 		handle(number, outcome)
 		l.session.settle(l)
 	})
@@ -75,7 +75,7 @@ func (l *lock) acquire() *request {
 	mode := l.front().wants[0].mode
 	return l.ask(wire.Command{Kind: wire.Acquire, Mode: mode.wire()}, func(number uint64, outcome wire.Outcome) {
 		l.onAcquire(place{number: number, mode: mode}, outcome)
-		l.refuseWaiters(outcome)
+		l.rejectWaiters(outcome)
 	})
 }
 
@@ -83,14 +83,14 @@ func (l *lock) acquireAll() *request {
 	w := l.front()
 	command := wire.Command{Kind: wire.AcquireAll}
 	for _, want := range w.wants {
-		want.lock.isPending = true
+		want.lock.hasPendingRequest = true
 		command.Set = append(command.Set, wire.Wanted{Name: want.lock.name, Mode: want.mode.wire()})
 	}
 	r := l.session.outbox.number(command, func(number uint64, outcome wire.Outcome) {
 		for _, want := range w.wants {
-			want.lock.isPending = false
+			want.lock.hasPendingRequest = false
 			want.lock.onAcquire(place{number: number, mode: want.mode, isSet: true}, outcome)
-			l.session.touch(want.lock)
+			l.session.markDirty(want.lock)
 		}
 		if err := rejectionError(w.wants[0].lock.name, outcome); err != nil {
 			w.finish(err)
@@ -107,15 +107,15 @@ func (l *lock) repeat() *request {
 	asked := l.place
 	command := wire.Command{Kind: wire.Acquire, Name: l.name, Mode: asked.mode.wire()}
 	answered := func(_ uint64, outcome wire.Outcome) {
-		l.isPending = false
+		l.hasPendingRequest = false
 		// After a refusal, the acquire may still be queued or granted. A cancel takes care of either.
 		if rejectionError(l.name, outcome) == nil {
 			l.onAcquire(asked, outcome)
 		}
-		l.refuseWaiters(outcome)
+		l.rejectWaiters(outcome)
 		l.session.settle(l)
 	}
-	return &request{Number: asked.number, Command: command, answered: answered}
+	return &request{Number: asked.number, Command: command, onOutcome: answered}
 }
 
 // onAcquire handles the outcome of an acquire. Any outcome not listed here leaves the session out of the queue, and the
@@ -129,12 +129,12 @@ func (l *lock) onAcquire(asked place, outcome wire.Outcome) {
 		l.place = asked
 	case wire.AlreadyHeld:
 		// The client does not know about this grant, so it releases it unused.
-		l.toRelease = outcome.Token
+		l.tokenToRelease = outcome.Token
 	}
 }
 
-// refuseWaiters fails all waiters if the outcome is a refusal.
-func (l *lock) refuseWaiters(outcome wire.Outcome) {
+// rejectWaiters fails all waiters if the outcome is a refusal.
+func (l *lock) rejectWaiters(outcome wire.Outcome) {
 	if err := rejectionError(l.name, outcome); err != nil {
 		for w := l.front(); w != nil; w = l.front() {
 			w.finish(err)
@@ -151,22 +151,22 @@ func (l *lock) cancel() *request {
 
 // release gives up the grant, and rejoins the queue in the same request if a local user is waiting.
 func (l *lock) release() *request {
-	if t := l.session.transfers[l]; t != nil && t.token == l.toRelease {
+	if t := l.session.transfers[l]; t != nil && t.token == l.tokenToRelease {
 		return l.transfer(t)
 	}
-	command := wire.Command{Kind: wire.Release, Token: l.toRelease}
+	command := wire.Command{Kind: wire.Release, Token: l.tokenToRelease}
 	mode := Exclusive
 	if w := l.front(); w != nil && !w.isSet() && l.grant == nil && l.place.number == 0 {
 		mode = w.wants[0].mode
 		command.Requeues = true
 		command.Mode = mode.wire()
-	} else if command.Token > l.forced {
+	} else if command.Token > l.forcedToken {
 		return l.releasePlainly(command)
 	}
 	return l.ask(command, func(number uint64, outcome wire.Outcome) {
 		if outcome.Kind == wire.LimitReached || outcome.Kind == wire.Denied {
 			// The server executed nothing. It denies only the requeue, never the release.
-			l.refuseWaiters(outcome)
+			l.rejectWaiters(outcome)
 			return
 		}
 		l.onReleased(command.Token)
@@ -180,7 +180,7 @@ func (l *lock) release() *request {
 // rejected (L13).
 func (l *lock) releasePlainly(command wire.Command) *request {
 	command.Name = l.name
-	l.isPending = false
+	l.hasPendingRequest = false
 	l.isReleasing = true
 	l.onReleased(command.Token)
 	return l.session.outbox.number(command, func(uint64, wire.Outcome) {
@@ -192,11 +192,11 @@ func (l *lock) releasePlainly(command wire.Command) *request {
 }
 
 func (l *lock) onReleased(token uint64) {
-	if token > l.released {
-		l.released = token
+	if token > l.releasedToken {
+		l.releasedToken = token
 	}
-	if l.toRelease == token {
-		l.toRelease = 0
+	if l.tokenToRelease == token {
+		l.tokenToRelease = 0
 	}
 }
 

@@ -31,14 +31,14 @@ func (o *options) beginTry(c *Client) {
 		if o.periodLeft > 0 {
 			wait = min(wait, o.periodLeft)
 		}
-		o.triesUntil = c.config.clock().mono + wait
+		o.tryDeadline = c.config.clock().mono + wait
 	}
 }
 
 // searchTimeout returns the search timeout for an acquire. A deadline does not make a try wait longer.
 func (o *options) searchTimeout(ctx context.Context, c *Client) time.Duration {
 	if o.isTry {
-		return o.triesUntil - c.config.clock().mono
+		return o.tryDeadline - c.config.clock().mono
 	}
 	return untilDeadline(ctx, o.grace)
 }

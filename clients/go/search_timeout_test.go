@@ -13,7 +13,7 @@ import (
 const shortConnectTimeout = 300 * time.Millisecond
 
 func TestC6ACallWithoutASessionSearchesForAsLongAsTheCallerAllows(t *testing.T) {
-	c, name, ctx, endless := commonCluster(t), t.Name(), limited(t), context.Background()
+	c, name, ctx, endless := commonCluster(t), t.Name(), testContext(t), context.Background()
 	var n network
 	config := Config{
 		Endpoints: c.endpoints, Dial: n.dial, ConnectTimeout: shortConnectTimeout, mayOutlastConnectTimeout: true,
@@ -22,7 +22,7 @@ func TestC6ACallWithoutASessionSearchesForAsLongAsTheCallerAllows(t *testing.T) 
 	ticket := must(must(client.Acquire(ctx, name+"/claim"))(t).Transfer(time.Hour))(t)
 	check(t, client.loseSession(ctx))
 	n.reset(true)
-	patient := []*future[any]{
+	longCalls := []*future[any]{
 		startCall(func() error { return errorOf(client.Acquire(ctx, name+"/deadline")) }),
 		startCall(func() error { return errorOf(client.Acquire(endless, name+"/grace", longGrace)) }),
 		startCall(func() error { return errorOf(client.Semaphore(name, 1).WithOutageGrace(time.Hour).TryAcquire(endless)) }),
@@ -46,7 +46,7 @@ func TestC6ACallWithoutASessionSearchesForAsLongAsTheCallerAllows(t *testing.T) 
 	expect(t, errorOf(Connect(ctx, explicit)), ErrUnavailable, "")
 	check(t, ctx.Err())
 	n.reset(false)
-	for _, call := range patient {
+	for _, call := range longCalls {
 		must(call.get())(t)
 	}
 }
@@ -64,7 +64,7 @@ func TestC6OnlyAnOutageProlongsASearch(t *testing.T) {
 }
 
 func TestC6ATryWithAGracePeriodWaitsForAResponseUntilItExpires(t *testing.T) {
-	c, name, ctx := commonCluster(t), t.Name(), limited(t)
+	c, name, ctx := commonCluster(t), t.Name(), testContext(t)
 	// A try without a grace period gives up after quietTime.
 	one, other := c.connectPartitionable(t, Config{extraTimeout: quietTime - answerWait}), c.connect(t, Config{})
 	must(other.Acquire(ctx, name+"/taken"))(t)
@@ -83,7 +83,7 @@ func TestC6ATryWithAGracePeriodWaitsForAResponseUntilItExpires(t *testing.T) {
 }
 
 func TestC6AJobRetriesReportingSuccessUntilItsGuardIsLost(t *testing.T) {
-	c, name, ctx := commonCluster(t), t.Name(), limited(t)
+	c, name, ctx := commonCluster(t), t.Name(), testContext(t)
 	one := c.connectPartitionable(t, Config{})
 	stored := openJob(ctx, t, one.Client, name, longGrace, false)
 	marked, unmarked := openJob(ctx, t, one.Client, name+"/1", 0, false), openJob(ctx, t, one.Client, name+"/2", 0, true)
@@ -116,7 +116,7 @@ func TestASessionThatOpensLateHasAFreshLease(t *testing.T) {
 	client := commonCluster(t).connect(t, Config{Lease: time.Hour, Dial: n.dial, clock: clock.read})
 	equal(t, renewals.Load() >= 1, true)
 	until(t, "", client, func(s *session) bool {
-		equal(t, s.lease.left(s.now) > 50*time.Minute, true)
+		equal(t, s.lease.remaining(s.now) > 50*time.Minute, true)
 		return true
 	})
 }
@@ -127,14 +127,14 @@ func TestL9AForwardStepCountsAsElapsedTimeAndABackwardStepDoesNotUndoIt(t *testi
 	for _, reading := range []struct{ mono, wall, left time.Duration }{
 		{1, 1, 8}, {1, -100, 8}, {2, 6, 3}, {3, 3, 2}, {3, 9, 0}, {3, 3, 0},
 	} {
-		equal(t, l.left(instant{reading.mono * time.Second, reading.wall * time.Second}), reading.left*time.Second)
+		equal(t, l.remaining(instant{reading.mono * time.Second, reading.wall * time.Second}), reading.left*time.Second)
 	}
 }
 
 func TestL9AGuardSurvivesAWallClockStepAndItsLeaseIsRenewedEarly(t *testing.T) {
 	var clock shiftedClock
 	client := commonCluster(t).connect(t, Config{Lease: time.Hour, clock: clock.read})
-	guard := must(client.Acquire(limited(t), t.Name()))(t)
+	guard := must(client.Acquire(testContext(t), t.Name()))(t)
 	for range 2 {
 		clock.wall.Add(int64(45 * time.Minute))
 		eventually(t, "a renewal", func() bool { return guard.ValidFor() > 50*time.Minute })

@@ -9,8 +9,8 @@ import (
 
 // Messages never include a setting that looks like a secret. The patterns are defined in spec/secrets.txt.
 
-// hidden replaces text that must not appear in a message.
-const hidden = "<not shown: it can be a secret>"
+// redactedText replaces text that must not appear in a message.
+const redactedText = "<not shown: it can be a secret>"
 
 var (
 	secretForms = regexp.MustCompile(`(?i)private key-----|secret_access_key|password=|:\S*@|:/\S*\?|^[0-9a-f]{32,}$`)
@@ -32,15 +32,15 @@ func looksLikeSecret(text string) bool {
 
 // String formats the settings for [fmt] and logs, replacing each secret with a placeholder.
 func (c Config) String() string {
-	if c.line = (credentials{}); c.Credentials != "" {
-		c.Credentials = hidden
+	if c.parsedCredentials = (credentials{}); c.Credentials != "" {
+		c.Credentials = redactedText
 	}
 	if looksLikeSecret(strings.Join(c.Endpoints, ",")) {
-		c.Endpoints = []string{hidden}
+		c.Endpoints = []string{redactedText}
 	}
 	for _, setting := range []*string{&c.TLSCert, &c.TLSKey, &c.TLSCA, &c.TLSCluster} {
 		if looksLikeSecret(*setting) {
-			*setting = hidden
+			*setting = redactedText
 		}
 	}
 	type withoutMethods Config
@@ -59,7 +59,7 @@ func (c Config) GoString() string { return c.String() }
 func (c *Client) GoString() string { return c.String() }
 
 // GoString returns a placeholder. The %s and %v verbs still print the ticket, so that you can send it.
-func (Ticket) GoString() string { return hidden }
+func (Ticket) GoString() string { return redactedText }
 
 // LogValue returns a placeholder, because anyone who read the ticket in a log could claim the lock.
-func (Ticket) LogValue() slog.Value { return slog.StringValue(hidden) }
+func (Ticket) LogValue() slog.Value { return slog.StringValue(redactedText) }

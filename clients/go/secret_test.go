@@ -57,7 +57,7 @@ func TestAPrintedHandleShowsOnlyItsName(t *testing.T) {
 
 func TestNoPrintedValueShowsASecret(t *testing.T) {
 	dir := t.TempDir() + "/locks"
-	check(t, exec.Command(serverProgram(), "setup", dir, "--cluster=1=127.0.0.1:7101", "--client=me").Run())
+	check(t, exec.Command(serverBinary(), "setup", dir, "--cluster=1=127.0.0.1:7101", "--client=me").Run())
 	files := dir + "/member-1/tls/"
 	c := must(newCluster(1, func(int) []string {
 		return []string{"--tls-cert=" + files + "member-1.crt", "--tls-key=" + files + "member-1.key",
@@ -67,7 +67,7 @@ func TestNoPrintedValueShowsASecret(t *testing.T) {
 	line := string(must(os.ReadFile(dir + "/me/credentials"))(t))
 	client := c.connect(t, Config{Credentials: line})
 	defer client.Close()
-	guard := must(client.Acquire(limited(t), "a"))(t)
+	guard := must(client.Acquire(testContext(t), "a"))(t)
 	defer guard.Release()
 	config := Config{Credentials: line, TLSKey: must(parseCredentials(line))(t).key}
 

@@ -50,7 +50,7 @@ func (m Semaphore) WithMaxWait(maxWait time.Duration) Semaphore {
 
 // WithAllow returns a copy that disables the given warnings for its permits. See [Allow].
 func (m Semaphore) WithAllow(warnings ...Warning) Semaphore {
-	m.given.allowed = m.given.allowed.and(warnings)
+	m.given.allowedWarnings = m.given.allowedWarnings.and(warnings)
 	return m
 }
 
@@ -117,8 +117,8 @@ func (m Semaphore) wait(ctx context.Context) (*Permit, error) {
 		flushed := s.lockOfHook(ctx)
 		s.enter()
 		defer s.mu.Unlock()
-		if o.isOfHook = s.isCalledFromHook(flushed); s.refuses(o) {
-			return nil, s.refusesUsers
+		if o.isFromHook = s.isCalledFromHook(flushed); s.rejects(o) {
+			return nil, s.acquireError
 		}
 		if o.try.hasFailed() {
 			return nil, o.try.err
@@ -128,7 +128,7 @@ func (m Semaphore) wait(ctx context.Context) (*Permit, error) {
 			o.try.finish = p.finish
 		}
 		p.join()
-		if s.await(ctx, m.name, &p.wait, o.triesUntil, func() bool { return p.wasQueued }, p.finish); p.err != nil {
+		if s.await(ctx, m.name, &p.wait, o.tryDeadline, func() bool { return p.wasQueued }, p.finish); p.err != nil {
 			return nil, p.err
 		}
 		own := &Permit{hold: p.hold, slot: int(p.slot)}

@@ -13,7 +13,7 @@ func waitForQueuedPermits(t *testing.T, client *Client, count int) {
 	until(t, "queued permits", client, func(s *session) bool {
 		queued := 0
 		for p := range s.permits.all {
-			if p.number != 0 && p.token == 0 && !p.isPending {
+			if p.number != 0 && p.token == 0 && !p.hasPendingRequest {
 				queued++
 			}
 		}
@@ -22,14 +22,14 @@ func waitForQueuedPermits(t *testing.T, client *Client, count int) {
 }
 
 func TestPermitsAndWaitsThatHaveEndedLeaveNoState(t *testing.T) {
-	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
+	client, ctx := commonCluster(t).connect(t, Config{}), testContext(t)
 	pool := client.Semaphore(t.Name(), 3)
 	permit := must(pool.WithWeight(3).Acquire(ctx))(t)
 	expect(t, errorOf(pool.TryAcquire(ctx)), ErrInUse, t.Name())
 	expect(t, errorOf(pool.Acquire(within(t, 50*time.Millisecond))), context.DeadlineExceeded, "")
 	check(t, permit.Release())
 	until(t, "no permits", client, func(s *session) bool {
-		return len(s.permits.all)+len(s.permits.lines)+len(s.permits.byNumber)+len(s.permits.taken) == 0
+		return len(s.permits.all)+len(s.permits.queues)+len(s.permits.byNumber)+len(s.permits.heldWeights) == 0
 	})
 	must(pool.WithWeight(3).TryAcquire(ctx))(t)
 }
@@ -43,7 +43,7 @@ func joinTry(s *session, pool Semaphore) *permit {
 
 func TestTriesSucceedAfterTheirOwnReleasesAndNeedOnePlaceEach(t *testing.T) {
 	const count = 30
-	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
+	client, ctx := commonCluster(t).connect(t, Config{}), testContext(t)
 	pool := client.Semaphore(t.Name(), count)
 	var held []*Permit
 	for range count {
@@ -61,7 +61,7 @@ func TestTriesSucceedAfterTheirOwnReleasesAndNeedOnePlaceEach(t *testing.T) {
 		joinTry(s, pool).finish(context.Canceled)
 		tries = append(tries, joinTry(s, pool))
 	}
-	places, asks := s.permits.lines[pool.name].Len(), s.outbox.due[asking].Len()
+	places, asks := s.permits.queues[pool.name].Len(), s.outbox.due[asking].Len()
 	s.mu.Unlock()
 	equal(t, places, 2*count)
 	equal(t, asks, 0)
@@ -70,11 +70,11 @@ func TestTriesSucceedAfterTheirOwnReleasesAndNeedOnePlaceEach(t *testing.T) {
 		until(t, "an answer", client, func(*session) bool { return try.isOver })
 		check(t, try.err)
 	}
-	until(t, "no lines", client, func(s *session) bool { return len(s.permits.lines) == 0 })
+	until(t, "no lines", client, func(s *session) bool { return len(s.permits.queues) == 0 })
 }
 
 func TestATryWaitsOnlyForEarlierReleasesOfItsSemaphore(t *testing.T) {
-	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
+	client, ctx := commonCluster(t).connect(t, Config{}), testContext(t)
 	pool := client.Semaphore(t.Name(), 3)
 	acquire := func() *Permit { return must(pool.Acquire(ctx))(t) }
 	first, second, later := acquire(), acquire(), acquire()
@@ -85,7 +85,7 @@ func TestATryWaitsOnlyForEarlierReleasesOfItsSemaphore(t *testing.T) {
 		released.permit.forget()
 		released.permit.settle()
 	}
-	isDue := func(try *permit) bool { return try.sending.priority == asking }
+	isDue := func(try *permit) bool { return try.outboxEntry.priority == asking }
 
 	first.hold.release()
 	second.hold.release()
@@ -101,7 +101,7 @@ func TestATryWaitsOnlyForEarlierReleasesOfItsSemaphore(t *testing.T) {
 }
 
 func TestInvalidSizesAndSchedulesAreRejected(t *testing.T) {
-	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
+	client, ctx := commonCluster(t).connect(t, Config{}), testContext(t)
 	expect(t, errorOf(client.Semaphore("a", 0).Acquire(ctx)), ErrInvalid, "limit")
 	expect(t, errorOf(client.Semaphore("a", 2).WithWeight(3).Acquire(ctx)), ErrInvalid, "weight")
 	expect(t, errorOf(client.Semaphore("a", 2).WithWeight(0).TryAcquire(ctx)), ErrInvalid, "weight")
@@ -129,7 +129,7 @@ func daily() Schedule {
 }
 
 func TestOneCallerStartsTheJobOfAPeriodEvenIfItFails(t *testing.T) {
-	c, name, schedule, ctx := commonCluster(t), t.Name(), daily(), limited(t)
+	c, name, schedule, ctx := commonCluster(t), t.Name(), daily(), testContext(t)
 	var n network
 	one, other := c.connect(t, Config{Name: "one", Dial: n.dial}), c.connect(t, Config{})
 	never := func(context.Context, Run) error { return errors.New("the job ran twice") }
@@ -163,7 +163,7 @@ func TestWithRetriesOnlyASuccessMarksThePeriod(t *testing.T) {
 	runs := 0
 	for i := range 4 {
 		waitForLockState(t, client, t.Name(), 0, 0)
-		once, err := client.RunOnce(limited(t), t.Name(), schedule, func(context.Context, Run) error {
+		once, err := client.RunOnce(testContext(t), t.Name(), schedule, func(context.Context, Run) error {
 			if runs++; runs == 1 {
 				return errors.New("failure")
 			}
@@ -179,7 +179,7 @@ func TestTheJobRunsAgainInTheNextPeriodButNotWithAClockFarAhead(t *testing.T) {
 	run := func() (Once, error) {
 		waitForLockState(t, client, t.Name(), 0, 0)
 		job := func(context.Context, Run) error { return nil }
-		return client.RunOnce(limited(t), t.Name(), Schedule{Period: time.Minute}, job)
+		return client.RunOnce(testContext(t), t.Name(), Schedule{Period: time.Minute}, job)
 	}
 	equal(t, must(run())(t).Ran, true)
 	clock.wall.Store(int64(time.Minute))

@@ -22,7 +22,7 @@ type session struct {
 	// The session belongs to a test's fake guard, and has no cluster.
 	isFake bool
 	// Every fence accepts that guard.
-	hasAnyToken bool
+	passesEveryFence bool
 	// Cancelled when the session ends, which stops its goroutines.
 	context context.Context
 	cancel  context.CancelFunc
@@ -38,11 +38,11 @@ type session struct {
 	// Nil unless the lease has run out.
 	outage *outage
 	// Error for new users once the session is closing or has ended, or nil.
-	refusesUsers error
+	acquireError error
 	// Whether that error also applies to calls from revoke hooks.
-	refusesHooks bool
+	rejectsHooks bool
 	// Why the session has ended, or nil.
-	ended error
+	endCause error
 
 	locks   map[string]*lock
 	permits permits
@@ -52,17 +52,17 @@ type session struct {
 	// Holds that count as users, and stale critical sections. The values are of type *hold.
 	holds list.List
 	// Number of waiters so far, and of values and marks written.
-	waiters, writes uint64
+	arrivals, writeCount uint64
 	// Number of successful tries since the last failed one, not counting tries of cached locks.
 	successfulTries atomic.Int64
 	// Whether a holder lookup was denied. More lookups would fill the member's log with denials.
 	isListingDenied atomic.Bool
 	// Locks whose grants other sessions have demanded.
-	yielding map[*lock]struct{}
+	yieldingLocks map[*lock]struct{}
 	// Locks whose facts have changed.
-	touched []*lock
-	cache   cache
-	outbox  outbox
+	dirtyLocks []*lock
+	cache      cache
+	outbox     outbox
 
 	flushes []flush
 	// Number of goroutines running hooks.
@@ -70,7 +70,7 @@ type session struct {
 	// Whether a hook has returned since the last tick.
 	hasFlushed bool
 	// Number of goroutines waiting for a lock or permit.
-	waiting int
+	waitingCount int
 	// The last error returned by a hook.
 	flushError error
 
@@ -120,7 +120,7 @@ func newSession(c *Client, id uint64, nonce wire.Uint128, opened lease) *session
 	s.permits = newPermits()
 	s.transfers = map[*lock]*transfer{}
 	s.claims = map[*lock][]*claim{}
-	s.yielding = map[*lock]struct{}{}
+	s.yieldingLocks = map[*lock]struct{}{}
 	s.cache.winners = map[string]struct{}{}
 	s.cache.score = 1
 	return s
@@ -138,9 +138,9 @@ func (s *session) onEntered() {
 	if s.isResting {
 		s.setTimer(0)
 	}
-	if s.isLive && s.lease.left(s.now) == 0 {
+	if s.isLive && s.lease.remaining(s.now) == 0 {
 		s.isLive = false
-		s.pace.lastKeepAlive = 0
+		s.pace.lastKeepAliveAt = 0
 		s.outage = &outage{lease: s.lease, ended: make(chan struct{})}
 		s.client.warn("plumeria: session %d is suspended because its lease expired; do not rely on its locks while "+
 			"the client tries to renew the lease", s.id)
@@ -166,27 +166,27 @@ func (s *session) lock(name string) *lock {
 	l := s.locks[name]
 	if l == nil {
 		l = &lock{session: s, name: name}
-		l.sending.owner = l
+		l.outboxEntry.owner = l
 		s.locks[name] = l
 	}
 	return l
 }
 
-// touch records that the lock's facts have changed, so that the next call to settle acts on them.
-func (s *session) touch(l *lock) { s.touched = append(s.touched, l) }
+// markDirty records that the lock's facts have changed, so that the next call to settle acts on them.
+func (s *session) markDirty(l *lock) { s.dirtyLocks = append(s.dirtyLocks, l) }
 
-// settle settles these locks and all touched ones.
+// settle settles these locks and all dirty ones.
 func (s *session) settle(locks ...*lock) {
-	s.touched = append(s.touched, locks...)
-	// Settling a lock can touch others, so the list may grow during this loop.
-	for i := 0; i < len(s.touched); i++ {
-		if s.ended == nil {
-			s.touched[i].settle()
+	s.dirtyLocks = append(s.dirtyLocks, locks...)
+	// Settling a lock can mark others dirty, so the list may grow during this loop.
+	for i := 0; i < len(s.dirtyLocks); i++ {
+		if s.endCause == nil {
+			s.dirtyLocks[i].settle()
 		}
-		s.touched[i] = nil
+		s.dirtyLocks[i] = nil
 	}
-	s.touched = s.touched[:0]
-	if s.refusesUsers != nil {
+	s.dirtyLocks = s.dirtyLocks[:0]
+	if s.acquireError != nil {
 		s.stepped.Broadcast()
 	}
 }
@@ -222,7 +222,7 @@ func (s *session) onNotices(notices []wire.Notice) (isNews bool) {
 			}
 		}
 		l.onNotice(notice)
-		s.touch(l)
+		s.markDirty(l)
 	}
 	s.settle()
 	return isNews
@@ -234,7 +234,7 @@ func (s *session) renew(sent instant) {
 		return
 	}
 	s.lease = lease{length: s.lease.length, start: sent}
-	if s.isLive || s.lease.left(s.now) == 0 {
+	if s.isLive || s.lease.remaining(s.now) == 0 {
 		return
 	}
 
@@ -245,7 +245,7 @@ func (s *session) renew(sent instant) {
 	s.client.warn("plumeria: session %d has renewed its lease", s.id)
 	s.client.onChange(ChangeResumed)
 	for _, l := range s.locks {
-		s.touch(l)
+		s.markDirty(l)
 	}
 	for p := range s.permits.all {
 		p.settle()
@@ -253,48 +253,48 @@ func (s *session) renew(sent instant) {
 	s.settle()
 }
 
-// refuseUsers fails all waiters, and all later calls. Hooks are exempt until refusesHooks is set.
-func (s *session) refuseUsers(err error) {
-	if s.refusesUsers == nil {
-		s.refusesUsers = err
+// rejectUsers fails all waiters, and all later calls. Hooks are exempt until rejectsHooks is set.
+func (s *session) rejectUsers(err error) {
+	if s.acquireError == nil {
+		s.acquireError = err
 	}
 	for _, l := range s.locks {
 		for w := range valuesOf[*waiter](&l.waiters) {
-			if s.refuses(w.options) {
+			if s.rejects(w.options) {
 				w.finish(err)
 			}
 		}
 	}
 	for l := range s.claims {
 		for _, c := range l.claims() {
-			if s.refuses(c.options) {
+			if s.rejects(c.options) {
 				c.finish(err)
 			}
 		}
 	}
 	for p := range s.permits.all {
-		if s.refuses(p.options) {
+		if s.rejects(p.options) {
 			p.finish(err)
 		}
 	}
 }
 
-func (s *session) refuses(o options) bool {
-	return s.refusesUsers != nil && (s.refusesHooks || !o.isOfHook)
+func (s *session) rejects(o options) bool {
+	return s.acquireError != nil && (s.rejectsHooks || !o.isFromHook)
 }
 
 // end ends the session on the client side.
 func (s *session) end(cause error) {
-	if s.ended != nil {
+	if s.endCause != nil {
 		return
 	}
-	isLoss := cause == errSessionGone && s.refusesUsers == nil
-	s.ended = cause
+	isLoss := cause == errSessionGone && s.acquireError == nil
+	s.endCause = cause
 	s.isLive = false
-	s.refusesHooks = true
+	s.rejectsHooks = true
 	s.client.current.CompareAndSwap(s, nil)
 	s.loseAll(cause.Error(), 0, func(*hold) bool { return true })
-	s.refuseUsers(cause)
+	s.rejectUsers(cause)
 	s.settle()
 	s.cancel()
 	s.isResting = false

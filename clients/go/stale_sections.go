@@ -19,10 +19,10 @@ import (
 // next.
 type gate struct {
 	// Whether the call has encountered a stale critical section.
-	isMet bool
+	hasMetStaleSection bool
 	// Monotonic time at which a call without a deadline fails. Go cannot tell whether the stale work is waiting for
 	// the caller's goroutine, which would be a deadlock.
-	expiringContext time.Duration
+	giveUpAt time.Duration
 	// Whether the call already conflicted with the critical section before the loss, in which case the section cannot be
 	// waiting for it.
 	isUnrelated bool
@@ -42,13 +42,13 @@ const stuckReason = "gave up waiting for a critical section in this client that 
 	"it, or set MaxWait to wait longer"
 
 // loseAll invalidates the selected holds when the lease, their grace period or the session ends. Their users can rely
-// on the grants until guaranteed, which is a monotonic time.
-func (s *session) loseAll(reason string, guaranteed time.Duration, selects func(*hold) bool) {
+// on the grants until guaranteedUntil, which is a monotonic time.
+func (s *session) loseAll(reason string, guaranteedUntil time.Duration, selects func(*hold) bool) {
 	s.lose(reason, func(h *hold) bool {
 		if !selects(h) {
 			return false
 		}
-		h.guaranteed = max(h.guaranteed, guaranteed)
+		h.guaranteedUntil = max(h.guaranteedUntil, guaranteedUntil)
 		if h.isSection && h.permit == nil {
 			h.closeGate()
 		}
@@ -151,7 +151,7 @@ func (s *session) staleSectionBefore(wanted []wantedLock, g *gate) (blocker *hol
 	for _, one := range wanted {
 		for _, h := range s.staleSections[one.name] {
 			// A call from inside the stale critical section would wait for itself.
-			if !g.isMet && stack.runs(h) {
+			if !g.hasMetStaleSection && stack.runs(h) {
 				g.mayPass = true
 				return nil, ""
 			}
@@ -168,9 +168,9 @@ func (s *session) staleSectionBefore(wanted []wantedLock, g *gate) (blocker *hol
 // awaitStaleSection waits until the stale critical section h or the session ends, or the caller gives up.
 // It unlocks the session while it waits. If it returns nil, the caller must check everything again.
 func (s *session) awaitStaleSection(ctx context.Context, h *hold, name string, o options, g *gate) error {
-	if !g.isMet {
-		g.isMet = true
-		g.expiringContext = s.now.mono + s.lease.length
+	if !g.hasMetStaleSection {
+		g.hasMetStaleSection = true
+		g.giveUpAt = s.now.mono + s.lease.length
 		s.client.warn("plumeria: %q is %s; make it stop when the lock is lost", name, staleSectionReason)
 	}
 	if o.isTry {
@@ -178,10 +178,10 @@ func (s *session) awaitStaleSection(ctx context.Context, h *hold, name string, o
 	}
 	var stuck <-chan time.Time
 	if _, hasDeadline := ctx.Deadline(); !hasDeadline && !g.isUnrelated {
-		stuck = time.After(g.expiringContext - s.now.mono)
+		stuck = time.After(g.giveUpAt - s.now.mono)
 	}
 	var closing <-chan struct{}
-	if !o.isOfHook {
+	if !o.isFromHook {
 		closing = s.client.context.Done()
 	}
 	stopped := h.stopped

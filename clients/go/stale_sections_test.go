@@ -25,7 +25,8 @@ func (c *cluster) connectForOutage(t *testing.T, config Config) *outageClient {
 
 // outage expires the lease on the client side, and waits until it is valid again.
 func (c *outageClient) outage(t *testing.T) {
-	until(t, "all answers", c.Client, func(s *session) bool { return s.link != nil && len(s.link.keepAlives) == 0 })
+	until(t, "all answers", c.Client,
+		func(s *session) bool { return s.link != nil && len(s.link.keepAliveSendTimes) == 0 })
 	c.clock.mono.Add(int64(time.Hour))
 	until(t, "a renewal", c.Client, func(s *session) bool { return s.isLive })
 }
@@ -42,14 +43,14 @@ func startSection(ctx context.Context, client *Client, name string, options ...O
 }
 
 func TestC11AManualAcquireAndANestedSectionPassOnlyForTheirOwnLocksInASet(t *testing.T) {
-	c, name, ctx := commonCluster(t), t.Name(), limited(t)
+	c, name, ctx := commonCluster(t), t.Name(), testContext(t)
 	one, other := c.connectForOutage(t, Config{}), c.connect(t, Config{})
 	set := map[string]Mode{name + "/bare": Exclusive, name + "/nested": Shared, name + "/kept": Exclusive}
 	expect(t, one.DoAll(ctx, set, func(_ context.Context, lost *Guard) error {
 		one.outage(t)
-		rises(t, lost.Token(), use(t, one.Client, name+"/bare"))
+		expectIncrease(t, lost.Token(), use(t, one.Client, name+"/bare"))
 		check(t, one.Do(ctx, name+"/nested", func(_ context.Context, nested *Guard) error {
-			rises(t, lost.Token(), nested.Token())
+			expectIncrease(t, lost.Token(), nested.Token())
 			return nil
 		}))
 		expect(t, errorOf(other.TryAcquire(ctx, name+"/kept")), ErrInUse, "")
@@ -63,7 +64,7 @@ func TestC11AManualAcquireAndANestedSectionPassOnlyForTheirOwnLocksInASet(t *tes
 }
 
 func TestC11APossiblyNestedSectionWithoutADeadlineFailsAfterALease(t *testing.T) {
-	client, name, ctx := commonCluster(t).connect(t, Config{Lease: time.Hour}), t.Name(), limited(t)
+	client, name, ctx := commonCluster(t).connect(t, Config{Lease: time.Hour}), t.Name(), testContext(t)
 	_, stop := startBlockedWork(t, client, name)
 	earlier := startSection(context.Background(), client, name)
 	waitForLocalWaiters(t, client, name, 1)
@@ -74,18 +75,18 @@ func TestC11APossiblyNestedSectionWithoutADeadlineFailsAfterALease(t *testing.T)
 	s.lease.length, s.lease.start.mono = lease, s.now.mono-lease
 	s.mu.Unlock()
 	began := time.Now()
-	patient := startSection(ctx, client, name)
+	withDeadline := startSection(ctx, client, name)
 	token, err := startSection(context.Background(), client, name).get()
 	equal(t, token, 0)
 	expect(t, err, ErrInUse, "from outside it")
 	equal(t, time.Since(began) >= lease, true)
 	earlier.isPendingFor(t, quietTime)
-	patient.isPendingFor(t, quietTime)
+	withDeadline.isPendingFor(t, quietTime)
 	expect(t, stop(), ErrLost, "")
-	for _, waiting := range []*future[uint64]{earlier, patient} {
+	for _, waiting := range []*future[uint64]{earlier, withDeadline} {
 		// On a busy machine, the short lease can expire again during a critical section.
 		token, _ = waiting.get()
-		rises(t, 0, token)
+		expectIncrease(t, 0, token)
 	}
 }
 

@@ -198,7 +198,7 @@ func TestUnderRandomFaultsNoUsersConflictNoUpdateIsLostAndEveryWaiterIsServed(t 
 					return false
 				}
 			}
-			return s.holds.Len() == 0 && len(s.permits.all) == 0 && s.outbox.floor() == s.outbox.last+1
+			return s.holds.Len() == 0 && len(s.permits.all) == 0 && s.outbox.floor() == s.outbox.lastNumber+1
 		})
 		check(t, client.Close())
 	}

@@ -157,7 +157,7 @@ func (h *hold) checkUsable(isExplicit bool) error {
 	case h.wasSeenInvalid && !isExplicit:
 		return &Error{Name: h.name, Kind: ErrLost, isPermit: h.permit != nil, Reason: incompleteReason}
 	case h.isSuspended():
-		return &Error{Name: h.name, Kind: ErrUnavailable, Reason: suspendedReason, also: errSuspended}
+		return &Error{Name: h.name, Kind: ErrUnavailable, Reason: suspendedReason, alsoMatches: errSuspended}
 	}
 	h.wasSeenInvalid = false
 	return nil

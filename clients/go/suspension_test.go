@@ -99,7 +99,7 @@ func openJob(ctx context.Context, t *testing.T, client *Client, name string, gra
 }
 
 func TestC14TheErrorsOfASuspendedGuardMatchTheirKinds(t *testing.T) {
-	one, ctx := commonCluster(t).connectPartitionable(t, Config{}), limited(t)
+	one, ctx := commonCluster(t).connectPartitionable(t, Config{}), testContext(t)
 	guard := must(one.Acquire(ctx, t.Name(), longGrace))(t)
 	one.suspend(t)
 	expect(t, errorOf(one.TryAcquire(ctx, t.Name())), ErrInUse, "")
@@ -111,7 +111,7 @@ func TestC14TheErrorsOfASuspendedGuardMatchTheirKinds(t *testing.T) {
 }
 
 func TestC14TheGracePeriodRestartsForEachOutageAndIncludesSleep(t *testing.T) {
-	c, name, ctx := commonCluster(t), t.Name(), limited(t)
+	c, name, ctx := commonCluster(t), t.Name(), testContext(t)
 	one := c.connectPartitionable(t, Config{})
 	const grace = OutageGrace(10 * time.Minute)
 	work, late := openSection(ctx, t, one.Client, name, grace), must(one.Acquire(ctx, name+"/late", 2*grace))(t)
@@ -137,7 +137,7 @@ func TestC14TheGracePeriodRestartsForEachOutageAndIncludesSleep(t *testing.T) {
 }
 
 func TestC14AnIncompleteJobIsNotASuccess(t *testing.T) {
-	c, name, ctx := commonCluster(t), t.Name(), limited(t)
+	c, name, ctx := commonCluster(t), t.Name(), testContext(t)
 	one := c.connectPartitionable(t, Config{})
 	section, confirmed := openSection(ctx, t, one.Client, name, longGrace), openSection(ctx, t, one.Client, name+"/confirmed", longGrace)
 	job := openJob(ctx, t, one.Client, name+"/job", longGrace, true)
@@ -160,7 +160,7 @@ func TestC14AnIncompleteJobIsNotASuccess(t *testing.T) {
 }
 
 func TestC14TheLibraryConfirmsASuccessButNotAFailure(t *testing.T) {
-	c, name, ctx := commonCluster(t), t.Name(), limited(t)
+	c, name, ctx := commonCluster(t), t.Name(), testContext(t)
 	one := c.connectPartitionable(t, Config{})
 	cancelled, cancel := context.WithCancel(ctx)
 	section, job := openSection(ctx, t, one.Client, name, longGrace), openJob(ctx, t, one.Client, name+"/job", longGrace, false)
@@ -202,7 +202,7 @@ func TestC14TheLibraryConfirmsASuccessButNotAFailure(t *testing.T) {
 
 func TestC14AConfirmationDuringARunningTransactionWaitsForOneLease(t *testing.T) {
 	one := commonCluster(t).connectPartitionable(t, Config{})
-	guard := must(one.Acquire(limited(t), t.Name(), longGrace))(t)
+	guard := must(one.Acquire(testContext(t), t.Name(), longGrace))(t)
 	guard.countTransaction(1)
 	one.suspend(t)
 	setLease := func(length time.Duration) {
@@ -211,18 +211,18 @@ func TestC14AConfirmationDuringARunningTransactionWaitsForOneLease(t *testing.T)
 	setLease(quietTime)
 	defer setLease(time.Hour)
 	began := time.Now()
-	expect(t, guard.Confirm(limited(t)), ErrUnavailable, "suspended")
-	expect(t, guard.Publish(limited(t), "value"), ErrUnavailable, "suspended")
+	expect(t, guard.Confirm(testContext(t)), ErrUnavailable, "suspended")
+	expect(t, guard.Publish(testContext(t), "value"), ErrUnavailable, "suspended")
 	equal(t, time.Since(began) >= 2*quietTime, true)
 }
 
 func TestC14OnlyAPublicationOutsideATransactionWaitsForItsAnswerWhileSuspended(t *testing.T) {
-	one, ctx := commonCluster(t).connectPartitionable(t, Config{}), limited(t)
+	one, ctx := commonCluster(t).connectPartitionable(t, Config{}), testContext(t)
 	guard := must(one.Acquire(ctx, t.Name(), longGrace))(t)
 	one.cut(t)
 	inside := startCall(func() error { return guard.Publish(context.WithValue(ctx, anyTxKey{}, ctx), "inside") })
 	outside := startCall(func() error { return guard.Publish(ctx, "outside") })
-	until(t, "both requests", one.Client, func(s *session) bool { return s.writes == 2 })
+	until(t, "both requests", one.Client, func(s *session) bool { return s.writeCount == 2 })
 	one.suspend(t)
 	expect(t, errorOf(inside.get()), ErrUnavailable, "suspended")
 	outside.isPendingFor(t, quietTime)
@@ -233,14 +233,14 @@ func TestC14OnlyAPublicationOutsideATransactionWaitsForItsAnswerWhileSuspended(t
 
 func TestC14ARunWithoutRetriesStaysASuccessIfItsReportOutlastsTheGracePeriod(t *testing.T) {
 	one := commonCluster(t).connectPartitionable(t, Config{})
-	job := openJob(limited(t), t, one.Client, t.Name(), OutageGrace(time.Minute), false)
+	job := openJob(testContext(t), t, one.Client, t.Name(), OutageGrace(time.Minute), false)
 	var ofWork *context.CancelFunc
 	until(t, "", one.Client, func(*session) bool { ofWork = job.cancels[0]; return true })
 	one.cut(t)
 	call := job.end(nil)
 	until(t, "the report", one.Client, func(*session) bool { return len(job.cancels) == 1 && job.cancels[0] != ofWork })
 	one.suspend(t)
-	expect(t, job.Confirm(limited(t)), ErrLost, "within its outage grace")
+	expect(t, job.Confirm(testContext(t)), ErrLost, "within its outage grace")
 	must(call.get())(t)
 }
 
@@ -248,7 +248,7 @@ func TestC14ARunWithoutRetriesStaysASuccessIfItsReportOutlastsTheGracePeriod(t *
 var _, _ = Schedule{0, 0, false}, Job{"", Period{}, false, 0}
 
 func TestC14AnOutOfRangeGracePeriodIsInvalid(t *testing.T) {
-	client, name, ctx := commonCluster(t).connect(t, Config{}), t.Name(), limited(t)
+	client, name, ctx := commonCluster(t).connect(t, Config{}), t.Name(), testContext(t)
 	job := Job{Name: name, Period: Period{time.Now(), time.Now().Add(time.Hour)}}
 	expect(t, errorOf(client.RunJobWith(ctx, job, nil, Shared)), ErrInvalid, "a job accepts only")
 	for _, grace := range []time.Duration{-1, 300, outageGraceMax + 1} {

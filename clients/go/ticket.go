@@ -78,7 +78,7 @@ func (w *waiter) onClaimEnded() {
 		w.finish(c.err)
 		return
 	}
-	time.AfterFunc(min(s.lease.length/5, waitingRenewal), func() {
+	time.AfterFunc(min(s.lease.length/5, waitingRenewalInterval), func() {
 		s.enter()
 		defer s.mu.Unlock()
 		if !w.isOver {

@@ -11,7 +11,7 @@ func (s *session) onTimer() {
 
 // runTimedWork does all time-driven work, and schedules its next step. The caller must hold the mutex.
 func (s *session) runTimedWork() {
-	if s.ended != nil {
+	if s.endCause != nil {
 		return
 	}
 	if s.link != nil {
@@ -33,7 +33,7 @@ func (s *session) setTimer(rest time.Duration) {
 		next = min(next, k.untilSuspect())
 	}
 	if s.isResting = next > interval; s.isLive {
-		next = min(next, s.lease.left(s.now))
+		next = min(next, s.lease.remaining(s.now))
 	}
 	s.timer.Reset(next)
 }
@@ -46,13 +46,13 @@ func (s *session) maxSleep() time.Duration {
 		return 0
 	}
 	// waitUntil only checks its deadline after each step.
-	if s.refusesUsers != nil {
+	if s.acquireError != nil {
 		return 0
 	}
 	now := s.now.mono
 	rest := s.lease.length / 5
 	if oldest := s.cache.explicit.Front(); oldest != nil {
-		rest = min(rest, s.config.CacheIdle-(now-oldest.Value.(*lock).lastUsed))
+		rest = min(rest, s.config.CacheIdle-(now-oldest.Value.(*lock).lastUsedAt))
 	}
 	if k := s.link; k != nil {
 		if k.noticeDue != 0 {

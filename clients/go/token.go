@@ -20,10 +20,10 @@ func (h *hold) Token() uint64 {
 	}
 	h.session.mu.Lock()
 	defer h.session.mu.Unlock()
-	if !h.isSeen && h.isRetired && h.caching == HotCache {
+	if !h.isTokenRead && h.isRetired && h.caching == HotCache {
 		h.readTokenLate()
 	}
-	if h.isSeen = true; h.isTokenReused {
+	if h.isTokenRead = true; h.isTokenReused {
 		return 0
 	}
 	return h.token
@@ -53,7 +53,7 @@ func (h *hold) readTokenLate() {
 func (h *hold) reserveToken() {
 	for i, acquisition := range h.grants {
 		g := acquisition.grant
-		g.isSeen = true
+		g.isTokenRead = true
 		g.isSingleAcquisition = g.isSingleAcquisition || h.caching == HotCache && h.mode(i) == Exclusive
 	}
 }

@@ -13,7 +13,7 @@ func TestC3ATokenFirstReadAfterReleaseIsNeverSharedWithALaterAcquisition(t *test
 	var log lines
 	client, name := commonCluster(t).connect(t, Config{Logf: log.logf}), t.Name()
 	twoAcquisitions := func(options ...Option) (older, newer *Guard) {
-		older = must(client.Acquire(limited(t), name, options...))(t)
+		older = must(client.Acquire(testContext(t), name, options...))(t)
 		next := acquiring(t, client, name)
 		waitForLocalWaiters(t, client, name, 1)
 		check(t, older.Release())
@@ -33,7 +33,7 @@ func TestC3ATokenFirstReadAfterReleaseIsNeverSharedWithALaterAcquisition(t *test
 	check(t, newer.Release())
 	equal(t, older.Token(), older.token)
 	equal(t, newer.Token(), newer.token)
-	rises(t, newer.token, use(t, client, name))
+	expectIncrease(t, newer.token, use(t, client, name))
 }
 
 func TestTheZeroValueOfAGuardHasNoNameAndNoToken(t *testing.T) {
@@ -47,7 +47,8 @@ func (c *cluster) restore(t *testing.T, tokenFloor uint64) {
 	c.kill(0)
 	data := filepath.Join(c.directory, "0")
 	check(t, os.RemoveAll(data))
-	if output, err := exec.Command(serverProgram(), "restore", "--id=1", "--cluster=1="+c.endpoints[0], "--data-dir", data,
+	if output, err := exec.Command(serverBinary(), "restore", "--id=1", "--cluster=1="+c.endpoints[0],
+		"--data-dir", data,
 		"--log-mib=4", "--allow-volatile", "--max-lease=500ms", "--token-floor", fmt.Sprint(tokenFloor)).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, output)
 	}
@@ -61,14 +62,14 @@ func TestC4AClientRefusesSmallerTokensUntilTheClusterIsRestoredAboveThem(t *test
 	seen := use(t, client.Client, "lock")
 	c.restore(t, 0)
 	client.clock.mono.Add(int64(time.Hour))
-	expect(t, errorOf(client.Acquire(limited(t), "lock")), ErrUnavailable, fmt.Sprint("has seen ", seen))
+	expect(t, errorOf(client.Acquire(testContext(t), "lock")), ErrUnavailable, fmt.Sprint("has seen ", seen))
 	for watch := client.WatchLock("lock"); ; {
-		event, err := watch.Next(limited(t))
+		event, err := watch.Next(testContext(t))
 		if err != nil || event.Kind != EventSilent {
 			expect(t, err, ErrUnavailable, "lock-server restore")
 			break
 		}
 	}
 	c.restore(t, seen)
-	rises(t, seen, use(t, client.Client, "lock"))
+	expectIncrease(t, seen, use(t, client.Client, "lock"))
 }

@@ -83,10 +83,11 @@ func (g *Guard) Transfer(within time.Duration) (ticket string, err error) {
 	case t.isOver:
 		return ticket, nil
 	case t.isSent:
-		return ticket, &Error{Name: g.name, Kind: ErrTransferUnknown, also: ErrUnavailable,
+		return ticket, &Error{Name: g.name, Kind: ErrTransferUnknown, alsoMatches: ErrUnavailable,
 			Reason: "no primary responded; claim the returned ticket to get the lock back"}
-	case s.ended != nil:
-		return "", &Error{Name: g.name, Kind: ErrLost, Reason: "the session was lost before the transfer", also: s.ended}
+	case s.endCause != nil:
+		return "", &Error{Name: g.name, Kind: ErrLost, Reason: "the session was lost before the transfer",
+			alsoMatches: s.endCause}
 	case l.grant == grant && l.isFlushing:
 		return "", &Error{Name: g.name, Kind: ErrLost, Reason: "it was not transferred, because the revoke hook did " +
 			"not succeed in time"}
@@ -111,7 +112,7 @@ func (h *hold) checkTransfer(within time.Duration) error {
 // awaitTransfer unlocks the session while it waits.
 func (s *session) awaitTransfer(t *transfer) {
 	timeout := time.After(max(s.lease.length, s.timeout(answerWait)))
-	s.waiting++
+	s.waitingCount++
 	s.mu.Unlock()
 	select {
 	case <-t.done:
@@ -119,7 +120,7 @@ func (s *session) awaitTransfer(t *transfer) {
 	case <-s.context.Done():
 	}
 	s.enter()
-	s.waiting--
+	s.waitingCount--
 }
 
 // transfer builds the transfer request. If it is rejected, the grant must still be released.

@@ -15,7 +15,7 @@ const ticketsCall = 100
 
 func park(t *testing.T, client *Client) string {
 	t.Helper()
-	return must(must(client.Acquire(limited(t), t.Name()))(t).Transfer(time.Hour))(t)
+	return must(must(client.Acquire(testContext(t), t.Name()))(t).Transfer(time.Hour))(t)
 }
 
 func startClaim(ctx context.Context, client *Client, ticket string) *future[*Guard] {
@@ -37,7 +37,7 @@ func waitUntilEmpty(t *testing.T, client *Client) {
 // first one arrives.
 func (n *network) delayTickets(t *testing.T) (arrived context.Context, resume func()) {
 	arrived, arrive := context.WithCancel(context.Background())
-	resumed, resume := context.WithCancel(limited(t))
+	resumed, resume := context.WithCancel(testContext(t))
 	n.setFilter(func(method byte, answer []byte) []byte {
 		if method == ticketsCall {
 			arrive()
@@ -62,14 +62,14 @@ func TestATransferEndsTheGuardAndThenRunsTheHookUntilItSucceeds(t *testing.T) {
 		}
 		return nil
 	}})
-	guard = must(client.Acquire(limited(t), t.Name()))(t)
+	guard = must(client.Acquire(testContext(t), t.Name()))(t)
 	ticket := must(guard.Transfer(time.Hour))(t)
 	equal(t, calls.Load(), 2)
 	expect(t, errorOf(guard.Transfer(time.Hour)), ErrReleased, "transfer ticket")
-	claimed := must(client.Claim(limited(t), ticket))(t)
+	claimed := must(client.Claim(testContext(t), ticket))(t)
 	check(t, guard.Release())
-	check(t, claimed.Publish(limited(t), "still held"))
-	rises(t, guard.Token(), claimed.Token())
+	check(t, claimed.Publish(testContext(t), "still held"))
+	expectIncrease(t, guard.Token(), claimed.Token())
 }
 
 func TestATransferWhoseHookKeepsFailingBecomesARelease(t *testing.T) {
@@ -81,7 +81,7 @@ func TestATransferWhoseHookKeepsFailingBecomesARelease(t *testing.T) {
 		return nil
 	}
 	client := commonCluster(t).connect(t, Config{Lease: 8 * time.Second, extraTimeout: 1, OnRevoke: hook})
-	ticket, err := must(client.Acquire(limited(t), t.Name()))(t).Transfer(time.Hour)
+	ticket, err := must(client.Acquire(testContext(t), t.Name()))(t).Transfer(time.Hour)
 	expect(t, err, ErrLost, "revoke hook")
 	equal(t, ticket, "")
 	isRepaired.Store(true)
@@ -91,7 +91,7 @@ func TestATransferWhoseHookKeepsFailingBecomesARelease(t *testing.T) {
 func TestATransferOfAForcedLockReportsTheLoss(t *testing.T) {
 	c, n := commonCluster(t), network{filter: withoutNotices}
 	client := c.connect(t, Config{Dial: n.dial})
-	guard := must(client.Acquire(limited(t), t.Name()))(t)
+	guard := must(client.Acquire(testContext(t), t.Name()))(t)
 	c.force(t, forceRelease, t.Name(), guard.Token(), 0)
 	expect(t, errorOf(guard.Transfer(time.Hour)), ErrLost, "force")
 	guard.Release()
@@ -100,14 +100,16 @@ func TestATransferOfAForcedLockReportsTheLoss(t *testing.T) {
 
 func TestAJobCannotTransferAndAClaimCannotShare(t *testing.T) {
 	client := ownCluster(t, 1, nil).connect(t, Config{})
-	_, err := client.RunOnce(limited(t), t.Name(), Schedule{Period: time.Hour}, func(_ context.Context, run Run) error {
-		return errorOf(run.Guard.Transfer(time.Hour))
-	})
+	_, err := client.RunOnce(testContext(t), t.Name(), Schedule{Period: time.Hour},
+		func(_ context.Context, run Run) error {
+			return errorOf(run.Guard.Transfer(time.Hour))
+		})
 	expect(t, err, ErrInvalid, "run-once")
 	ticket := park(t, client)
-	expect(t, errorOf(client.Claim(limited(t), ticket, Shared)), ErrInvalid, "exclusive")
-	expect(t, errorOf(client.Claim(limited(t), ticket, MaxHold(0))), ErrInvalid, "omit it")
-	expect(t, must(client.Claim(limited(t), ticket, MaxHold(time.Nanosecond)))(t).Release(), ErrLost, "maximum hold")
+	expect(t, errorOf(client.Claim(testContext(t), ticket, Shared)), ErrInvalid, "exclusive")
+	expect(t, errorOf(client.Claim(testContext(t), ticket, MaxHold(0))), ErrInvalid, "omit it")
+	expect(t, must(client.Claim(testContext(t), ticket, MaxHold(time.Nanosecond)))(t).Release(),
+		ErrLost, "maximum hold")
 }
 
 func TestTheGrantOfACancelledClaimGoesToItsRetryOrIsReleased(t *testing.T) {
@@ -118,14 +120,14 @@ func TestTheGrantOfACancelledClaimGoesToItsRetryOrIsReleased(t *testing.T) {
 		arrived, resume := n.delayTickets(t)
 		expect(t, errorOf(client.Claim(arrived, ticket)), context.Canceled, "")
 		if retries {
-			retry := startClaim(limited(t), client, ticket)
+			retry := startClaim(testContext(t), client, ticket)
 			waitForClaim(t, client)
 			resume()
 			check(t, must(retry.get())(t).Release())
 		}
 		resume()
 		waitUntilEmpty(t, client)
-		expect(t, errorOf(client.Claim(limited(t), ticket)), ErrTicketSpent, "used")
+		expect(t, errorOf(client.Claim(testContext(t), ticket)), ErrTicketSpent, "used")
 	}
 }
 
@@ -135,11 +137,11 @@ func TestACancelledClaimIsNotRepeatedOnTheNextConnection(t *testing.T) {
 	ticket := park(t, client)
 	n.reset(true)
 	until(t, "no link", client, func(s *session) bool { return s.link == nil })
-	ctx, cancel := context.WithCancel(limited(t))
+	ctx, cancel := context.WithCancel(testContext(t))
 	first := startClaim(ctx, client, ticket)
 	until(t, "a request that gets lost", client, func(s *session) bool {
-		s.outbox.again = s.outbox.take(false)
-		return len(s.outbox.again) > 0
+		s.outbox.resendQueue = s.outbox.take(false)
+		return len(s.outbox.resendQueue) > 0
 	})
 	cancel()
 	expect(t, errorOf(first.get()), context.Canceled, "")
@@ -148,8 +150,8 @@ func TestACancelledClaimIsNotRepeatedOnTheNextConnection(t *testing.T) {
 
 	// This time the cluster executes the claim, but the response is lost.
 	waitForLockState(t, client, t.Name(), 1, 0)
-	executed, execute := context.WithCancel(limited(t))
-	returned, hasReturned := context.WithCancel(limited(t))
+	executed, execute := context.WithCancel(testContext(t))
+	returned, hasReturned := context.WithCancel(testContext(t))
 	defer execute()
 	n.setFilter(func(method byte, answer []byte) []byte {
 		if method != ticketsCall {
@@ -168,7 +170,7 @@ func TestAClaimIsSentAgainAfterAnUnknownGrant(t *testing.T) {
 	var n network
 	client := commonCluster(t).connect(t, Config{Dial: n.dial})
 	ticket := park(t, client)
-	check(t, must(client.Claim(limited(t), ticket))(t).Release())
+	check(t, must(client.Claim(testContext(t), ticket))(t).Release())
 	var claims atomic.Int32
 	n.setFilter(func(method byte, answer []byte) []byte {
 		if method == ticketsCall && claims.Add(1) == 1 {
@@ -177,7 +179,7 @@ func TestAClaimIsSentAgainAfterAnUnknownGrant(t *testing.T) {
 		}
 		return answer
 	})
-	expect(t, errorOf(client.Claim(limited(t), ticket)), ErrTicketSpent, "")
+	expect(t, errorOf(client.Claim(testContext(t), ticket)), ErrTicketSpent, "")
 	equal(t, claims.Load() > 1, true)
 }
 
@@ -189,34 +191,34 @@ func TestAClaimThatEndsBeforeItIsSentKeepsItsTicket(t *testing.T) {
 	n.reset(true)
 	until(t, "no link", client, func(s *session) bool { return s.link == nil })
 	expect(t, errorOf(client.Claim(within(t, 10*time.Millisecond), ticket)), context.DeadlineExceeded, "")
-	waiting := startClaim(limited(t), client, ticket)
+	waiting := startClaim(testContext(t), client, ticket)
 	waitForClaim(t, client)
 	go client.Close()
 	expect(t, errorOf(waiting.get()), ErrClosed, "")
 	n.reset(false)
 	check(t, client.Close())
-	must(c.connect(t, Config{}).Claim(limited(t), ticket))(t)
+	must(c.connect(t, Config{}).Claim(testContext(t), ticket))(t)
 }
 
 func TestAClaimsSectionWaitsForAStaleSection(t *testing.T) {
 	client := commonCluster(t).connect(t, Config{})
 	var ticket string
 	work := func(context.Context, *Guard) error { return nil }
-	expect(t, client.Do(limited(t), t.Name(), func(context.Context, *Guard) error {
-		check(t, client.loseSession(limited(t)))
+	expect(t, client.Do(testContext(t), t.Name(), func(context.Context, *Guard) error {
+		check(t, client.loseSession(testContext(t)))
 		ticket = park(t, client)
 		ctx := within(t, 200*time.Millisecond)
 		section := start(func() (any, error) { return nil, client.DoClaim(ctx, ticket, work) })
 		expect(t, errorOf(section.get()), context.DeadlineExceeded, "")
 		return nil
 	}), ErrLost, "")
-	check(t, client.DoClaim(limited(t), ticket, work))
+	check(t, client.DoClaim(testContext(t), ticket, work))
 }
 
 func TestOnlyAFailedTransferCancelsTheWorksContext(t *testing.T) {
 	c := commonCluster(t)
 	client := c.connect(t, Config{})
-	check(t, client.Do(limited(t), t.Name(), func(ctx context.Context, guard *Guard) error {
+	check(t, client.Do(testContext(t), t.Name(), func(ctx context.Context, guard *Guard) error {
 		own := guard.Context()
 		ticket := must(guard.Transfer(time.Hour))(t)
 		equal(t, own.Err(), context.Canceled)
@@ -225,11 +227,11 @@ func TestOnlyAFailedTransferCancelsTheWorksContext(t *testing.T) {
 	}))
 	hook := func(context.Context, *Revocation) error { return errors.New("the store is down") }
 	failing := c.connect(t, Config{OnRevoke: hook})
-	check(t, failing.Do(limited(t), t.Name(), func(ctx context.Context, guard *Guard) error {
+	check(t, failing.Do(testContext(t), t.Name(), func(ctx context.Context, guard *Guard) error {
 		transfer := start(func() (bool, error) { return true, errorOf(guard.Transfer(time.Hour)) })
 		until(t, "the transfer", failing, func(s *session) bool { return len(s.transfers) > 0 })
 		check(t, ctx.Err())
-		check(t, testhook.LoseSession(limited(t), failing))
+		check(t, testhook.LoseSession(testContext(t), failing))
 		expect(t, errorOf(transfer.get()), ErrLost, "")
 		equal(t, ctx.Err(), context.Canceled)
 		return nil

@@ -134,7 +134,7 @@ func heldInThisClient(name string) error {
 
 // failSemaphoreTries fails the tries that do not fit alongside the session's valid permits.
 func (s *session) failSemaphoreTries(name string) {
-	taken := s.permits.taken[name]
+	taken := s.permits.heldWeights[name]
 	for wanted, tries := range s.tries[name] {
 		if wanted.isPermit && taken > int64(wanted.room) {
 			for try := range tries {

@@ -64,7 +64,7 @@ func TestOnlyOneOfSeveralConcurrentTriesWins(t *testing.T) {
 	for kind, given := range map[string]Caching{"hot": HotCache, "always": AlwaysCache, "never": NeverCache} {
 		t.Run(kind, func(t *testing.T) {
 			equal(t, countTryWinners(t, func(client *Client) (*Guard, error) {
-				return client.TryAcquire(limited(t), t.Name(), given)
+				return client.TryAcquire(testContext(t), t.Name(), given)
 			}), 1)
 		})
 	}
@@ -73,19 +73,19 @@ func TestOnlyOneOfSeveralConcurrentTriesWins(t *testing.T) {
 func TestOnlyOneOfSeveralConcurrentLockSetTriesWins(t *testing.T) {
 	locks := map[string]Mode{t.Name(): Shared, t.Name() + "/second": Exclusive}
 	equal(t, countTryWinners(t, func(client *Client) (*Guard, error) {
-		return client.TryAcquireAll(limited(t), locks)
+		return client.TryAcquireAll(testContext(t), locks)
 	}), 1)
 }
 
 func TestSimultaneousSharedTriesAllSucceed(t *testing.T) {
 	equal(t, countTryWinners(t, func(client *Client) (*Guard, error) {
-		return client.TryAcquire(limited(t), t.Name(), Shared)
+		return client.TryAcquire(testContext(t), t.Name(), Shared)
 	}), 10)
 }
 
 func TestSimultaneousCallsWithATimeoutAllSucceed(t *testing.T) {
 	equal(t, countTryWinners(t, func(client *Client) (*Guard, error) {
-		return client.Acquire(limited(t), t.Name(), MaxWait(deadline))
+		return client.Acquire(testContext(t), t.Name(), MaxWait(deadline))
 	}), 10)
 }
 
@@ -107,13 +107,13 @@ func TestATryFailsIfAConflictingGuardComesAndGoesBeforeItIsQueued(t *testing.T) 
 	client := commonCluster(t).connect(t, Config{Listener: listener})
 
 	listener.next.Store(new(func() { use(t, client, name, Shared) }))
-	expect(t, errorOf(client.TryAcquire(limited(t), name)), ErrInUse, "in this client")
+	expect(t, errorOf(client.TryAcquire(testContext(t), name)), ErrInUse, "in this client")
 
 	listener.next.Store(new(func() { use(t, client, name) }))
-	expect(t, errorOf(client.TryAcquire(limited(t), name, Shared)), ErrInUse, "in this client")
+	expect(t, errorOf(client.TryAcquire(testContext(t), name, Shared)), ErrInUse, "in this client")
 
 	listener.next.Store(new(func() { use(t, client, name+"/other") }))
-	check(t, must(client.TryAcquire(limited(t), name))(t).Release())
+	check(t, must(client.TryAcquire(testContext(t), name))(t).Release())
 	until(t, "no pending try", client, func(s *session) bool { return len(s.tries) == 0 })
 }
 
@@ -121,24 +121,24 @@ func TestAPermitTryFailsOnlyIfItsOwnClientFillsTheSemaphore(t *testing.T) {
 	name, listener := t.Name(), new(overtaker)
 	client := commonCluster(t).connect(t, Config{Listener: listener})
 	semaphore := client.Semaphore(name, 3)
-	overtake := func() { check(t, must(semaphore.Acquire(limited(t)))(t).Release()) }
-	must(semaphore.Acquire(limited(t)))(t)
+	overtake := func() { check(t, must(semaphore.Acquire(testContext(t)))(t).Release()) }
+	must(semaphore.Acquire(testContext(t)))(t)
 
 	listener.next.Store(&overtake)
-	expect(t, errorOf(semaphore.WithWeight(2).TryAcquire(limited(t))), ErrInUse, name)
+	expect(t, errorOf(semaphore.WithWeight(2).TryAcquire(testContext(t))), ErrInUse, name)
 
 	listener.next.Store(&overtake)
-	check(t, must(semaphore.TryAcquire(limited(t)))(t).Release())
+	check(t, must(semaphore.TryAcquire(testContext(t)))(t).Release())
 
 	listener.next.Store(new(func() { use(t, client, name) }))
-	check(t, must(semaphore.WithWeight(2).TryAcquire(limited(t)))(t).Release())
+	check(t, must(semaphore.WithWeight(2).TryAcquire(testContext(t)))(t).Release())
 }
 
 func TestOnlyOneOfSeveralConcurrentJobsRunsEvenIfItFails(t *testing.T) {
 	var runs atomic.Int32
 	schedule := Schedule{Period: periodMax, RetryAfterFailure: true}
 	for _, call := range simultaneously(t, commonCluster(t), func(client *Client) (Once, error) {
-		return client.RunOnce(limited(t), t.Name(), schedule, func(context.Context, Run) error {
+		return client.RunOnce(testContext(t), t.Name(), schedule, func(context.Context, Run) error {
 			runs.Add(1)
 			return errors.New("the job has failed")
 		})
@@ -151,7 +151,8 @@ func TestOnlyOneOfSeveralConcurrentJobsRunsEvenIfItFails(t *testing.T) {
 }
 
 func runEmptyJob(t *testing.T, client *Client, period Period) (JobResult, error) {
-	return client.RunJob(limited(t), Job{Name: t.Name(), Period: period}, func(context.Context, Run) error { return nil })
+	return client.RunJob(testContext(t), Job{Name: t.Name(), Period: period},
+		func(context.Context, Run) error { return nil })
 }
 
 func TestAPendingJobStillRunsAfterABriefGuard(t *testing.T) {
@@ -193,7 +194,7 @@ func TestAJobThatIsOnlyBeingCheckedFailsNoOtherJob(t *testing.T) {
 
 func TestAJobWaitsForALocalHolderThatIsNotAJobRun(t *testing.T) {
 	client := commonCluster(t).connect(t, Config{})
-	guard := must(client.Acquire(limited(t), t.Name()))(t)
+	guard := must(client.Acquire(testContext(t), t.Name()))(t)
 	job := start(func() (JobResult, error) {
 		return runEmptyJob(t, client, Period{time.Now().Add(-time.Hour), time.Now()})
 	})

@@ -13,9 +13,10 @@ import (
 func TestL32StartedHandshakesGoFirstThenUrgentLeasesThenTheNewestClient(t *testing.T) {
 	all, now := new(turns), time.Now()
 	spare := all.join(&all.spare, time.Time{})
-	older, newer := all.join(&all.arriving, time.Time{}), all.join(&all.arriving, time.Time{})
-	tooLate, relaxed := all.join(&all.returning, now.Add(-time.Second)), all.join(&all.returning, now.Add(time.Hour))
-	urgent, begun := all.join(&all.returning, now.Add(time.Second)), all.join(&all.begun, time.Time{})
+	older, newer := all.join(&all.connecting, time.Time{}), all.join(&all.connecting, time.Time{})
+	tooLate, relaxed := all.join(&all.reconnecting, now.Add(-time.Second)),
+		all.join(&all.reconnecting, now.Add(time.Hour))
+	urgent, begun := all.join(&all.reconnecting, now.Add(time.Second)), all.join(&all.inProgress, time.Time{})
 	for position, next := range []*turn{begun, urgent, relaxed, tooLate, newer, older, spare} {
 		equal(t, isDone(next.begins), false)
 		if all.pass(now); !isDone(next.begins) {
@@ -23,24 +24,24 @@ func TestL32StartedHandshakesGoFirstThenUrgentLeasesThenTheNewestClient(t *testi
 		}
 	}
 	all.pass(now)
-	equal(t, all.free, 1)
+	equal(t, all.available, 1)
 }
 
 func TestL32ADialThatIsCancelledLeavesTheQueueOfTurns(t *testing.T) {
 	all := new(turns)
-	equal(t, all.awaitStart(within(t, 10*time.Millisecond), &all.arriving, time.Time{}), context.DeadlineExceeded)
+	equal(t, all.awaitStart(within(t, 10*time.Millisecond), &all.connecting, time.Time{}), context.DeadlineExceeded)
 	all.pass(time.Now())
-	equal(t, all.free, 1)
+	equal(t, all.available, 1)
 }
 
 // A slow link and a hung member look the same here: the first message is sent, and no response arrives.
 func TestL32HandshakesThatWaitForTheNetworkHoldNoTurn(t *testing.T) {
 	_, q := gatedClient(t, time.Hour)
-	all := &turns{free: 1}
-	ctx, cancel := context.WithCancel(limited(t))
+	all := &turns{available: 1}
+	ctx, cancel := context.WithCancel(testContext(t))
 	var dials []*future[*wire.Conn]
 	for count := 1; count <= 20; count++ {
-		check(t, all.awaitStart(ctx, &all.arriving, time.Time{}))
+		check(t, all.awaitStart(ctx, &all.connecting, time.Time{}))
 		dials = append(dials, start(func() (*wire.Conn, error) {
 			return all.dial(ctx, q.dial, &dial{endpoint: "hangs:1"}, &tls.Config{ServerName: "member"}, nil)
 		}))
@@ -52,16 +53,16 @@ func TestL32HandshakesThatWaitForTheNetworkHoldNoTurn(t *testing.T) {
 	for _, dial := range dials {
 		equal(t, errorOf(dial.get()), context.Canceled)
 	}
-	check(t, all.awaitStart(limited(t), &all.arriving, time.Time{}))
-	equal(t, all.free, 1)
+	check(t, all.awaitStart(testContext(t), &all.connecting, time.Time{}))
+	equal(t, all.available, 1)
 }
 
 func TestL32AHandshakeThatWaitsForATurnDoesNotAge(t *testing.T) {
 	_, q := gatedClient(t, time.Hour)
 	all := new(turns)
 	waiting := &dial{endpoint: "busy:1"}
-	waiting.began.Store(new(time.Now().Add(-time.Hour)))
-	ctx, cancel := context.WithCancel(limited(t))
+	waiting.turnBeganAt.Store(new(time.Now().Add(-time.Hour)))
+	ctx, cancel := context.WithCancel(testContext(t))
 	dialled := start(func() (*wire.Conn, error) {
 		return all.dial(ctx, q.dial, waiting, &tls.Config{ServerName: "member"}, nil)
 	})

@@ -72,8 +72,8 @@ func (g *Guard) beginWrite() (wire.Write, error) {
 		return wire.Write{}, g.err
 	}
 	g.locks[0].grant.isSingleAcquisition = true
-	s.writes++
-	return wire.Write{Session: s.id, Name: g.name, Token: g.token, Number: s.writes}, nil
+	s.writeCount++
+	return wire.Write{Session: s.id, Name: g.name, Token: g.token, Number: s.writeCount}, nil
 }
 
 func (g *Guard) writeError(answer wire.Written) error {

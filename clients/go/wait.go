@@ -55,33 +55,33 @@ func (w *wait) end(err error) bool {
 }
 
 // await unlocks the session while it waits. When it returns, the wait is over, and finish has removed it from the
-// queues. See options for triesUntil.
-func (s *session) await(ctx context.Context, name string, w *wait, triesUntil time.Duration, hasSeenInUse func() bool,
+// queues. See options for tryDeadline.
+func (s *session) await(ctx context.Context, name string, w *wait, tryDeadline time.Duration, hasSeenInUse func() bool,
 	finish func(error)) {
 	reason := errInterrupted
-	s.waiting++
+	s.waitingCount++
 	// One of ctx's methods may panic or exit the goroutine, in which case the caller must end up holding nothing (C12).
 	defer func() {
-		s.waiting--
+		s.waitingCount--
 		if finish(reason); reason == errInterrupted && w.hold != nil {
 			w.hold.release()
 		}
 		s.settle()
 	}()
 	// Only a try has a deadline. Until then, it repeats its final wait unless a primary was responding throughout.
-	deadline := max(s.now.mono+s.timeout(answerWait), triesUntil)
-	ended := s.block(ctx, w, deadline)
+	deadline := max(s.now.mono+s.timeout(answerWait), tryDeadline)
+	ended := s.waitUnlocked(ctx, w, deadline)
 	for wasServed := true; ended == nil && !w.isOver && s.now.mono < deadline && !(wasServed && s.isServed()); {
 		if wasServed = s.isServed(); hasSeenInUse() {
 			w.onInUse()
 		}
-		ended = s.block(ctx, w, deadline)
+		ended = s.waitUnlocked(ctx, w, deadline)
 	}
 	reason = s.reasonToGiveUp(name, w, hasSeenInUse, ended)
 }
 
-// reasonToGiveUp turns the result of block into an error. It reports "in use" only if a server or a local user has said
-// so (L18, C6).
+// reasonToGiveUp turns the result of waitUnlocked into an error. It reports "in use" only if a server or a local user
+// has said so (L18, C6).
 func (s *session) reasonToGiveUp(name string, w *wait, hasSeenInUse func() bool, ended error) error {
 	switch {
 	case w.isOver:
@@ -102,13 +102,13 @@ func (s *session) reasonToGiveUp(name string, w *wait, hasSeenInUse func() bool,
 func endedInUse(name string, ended error, reason string) error {
 	err := &Error{Name: name, Kind: ended, Reason: reason}
 	if ended == context.DeadlineExceeded {
-		err.also = ErrInUse
+		err.alsoMatches = ErrInUse
 	}
 	return err
 }
 
-// block waits with the session unlocked, and returns ctx.Err(). The monotonic deadline applies only to a try.
-func (s *session) block(ctx context.Context, w *wait, deadline time.Duration) error {
+// waitUnlocked waits with the session unlocked, and returns ctx.Err(). The monotonic deadline applies only to a try.
+func (s *session) waitUnlocked(ctx context.Context, w *wait, deadline time.Duration) error {
 	began := s.now.mono
 	inUse := w.inUse
 	limit := deadline - s.now.mono

@@ -22,7 +22,7 @@ type waiter struct {
 	// Arrival order among all of the session's waiters.
 	arrival uint64
 	// Monotonic time of arrival.
-	arrived time.Duration
+	arrivedAt time.Duration
 	// Request number for the whole set, or 0.
 	number uint64
 	// Whether the waiter may start while a stale critical section is still running (C11).
@@ -45,16 +45,16 @@ type want struct {
 // join adds the waiter to the local queues.
 func (w *waiter) join() {
 	s := w.session
-	s.waiters++
-	w.arrival = s.waiters
-	w.arrived = s.now.mono
+	s.arrivals++
+	w.arrival = s.arrivals
+	w.arrivedAt = s.now.mono
 	for i := range w.wants {
 		want := &w.wants[i]
 		want.entry = want.lock.waiters.PushBack(w)
 		if w.inUse != nil {
 			want.lock.tries = append(want.lock.tries, w)
 		}
-		s.touch(want.lock)
+		s.markDirty(want.lock)
 	}
 	s.settle()
 }
@@ -114,7 +114,7 @@ func (e *Error) listSetNames(wanted []wantedLock) {
 	for i, one := range wanted {
 		names[i] = one.name
 	}
-	e.set = fmt.Sprintf("%q", names)
+	e.lockSetNames = fmt.Sprintf("%q", names)
 	e.Reason = "at least one of these locks is in use"
 }
 
@@ -133,14 +133,14 @@ func (w *waiter) isSetReadyToSend() bool {
 func (w *waiter) abandonSetRequest() {
 	w.number = 0
 	for _, want := range w.wants {
-		w.session.touch(want.lock)
+		w.session.markDirty(want.lock)
 	}
 }
 
 // canStart reports whether the grants allow the waiter to start. It must be first in one of its queues.
 func (w *waiter) canStart() bool {
 	for _, want := range w.wants {
-		if !want.lock.admits(want.mode, w.options.caching) || w.isSet() && want.lock.grant.acquire != w.number {
+		if !want.lock.admits(want.mode, w.options.caching) || w.isSet() && want.lock.grant.requestNumber != w.number {
 			return false
 		}
 	}
@@ -151,7 +151,7 @@ func (w *waiter) start() {
 	w.hold = new(hold)
 	for _, want := range w.wants {
 		if g := want.lock.grant; !g.isUsed() {
-			g.waited = w.session.now.mono - w.arrived
+			g.waitTime = w.session.now.mono - w.arrivedAt
 		}
 		w.hold.use(want.lock, want.mode, w.options.caching)
 	}
@@ -175,7 +175,7 @@ func (w *waiter) finish(err error) {
 		if w.inUse != nil {
 			want.lock.tries = without(want.lock.tries, w)
 		}
-		w.session.touch(want.lock)
+		w.session.markDirty(want.lock)
 	}
 }
 

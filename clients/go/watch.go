@@ -76,9 +76,9 @@ type Watch struct {
 	// Changes that have been fetched but not yet reported.
 	changes []wire.Event
 	// The request in progress, or nil.
-	question *question
-	isSilent atomic.Bool
-	resumes  bool
+	question   *question
+	isSilent   atomic.Bool
+	hasResumed bool
 	// When to report the current outage, or zero. It persists across calls to Next, whose timeouts may be shorter.
 	silentFrom time.Time
 }
@@ -100,7 +100,7 @@ type question struct {
 	answers chan watchAnswer
 	cancel  context.CancelFunc
 	// Cancels the request unless Next is called again (C7). May be nil.
-	giveUp *time.Timer
+	cancelTimer *time.Timer
 }
 
 type locksByName map[string]*LockState
@@ -156,8 +156,8 @@ func (w *Watch) Next(ctx context.Context) (Event, error) {
 			w.locks.apply(change)
 			return Event{changeKinds[change.Kind], change.Op, change.Name, change.Party.Session}, nil
 		}
-		if w.resumes {
-			w.resumes = false
+		if w.hasResumed {
+			w.hasResumed = false
 			return Event{Kind: EventResumed}, nil
 		}
 		q := w.currentRequest()
@@ -178,7 +178,7 @@ func (w *Watch) Next(ctx context.Context) (Event, error) {
 			if w.changes, w.position = answer.changes, answer.position; answer.isCancelled {
 				continue
 			}
-			w.resumes = !w.client.isCutOff() && w.isSilent.Swap(false)
+			w.hasResumed = !w.client.isCutOff() && w.isSilent.Swap(false)
 			if answer.locks != nil {
 				w.locks = answer.locks
 				return Event{Kind: EventState, Op: answer.op}, nil
@@ -190,7 +190,7 @@ func (w *Watch) Next(ctx context.Context) (Event, error) {
 			if w.position == nil {
 				grace = readGrace
 			}
-			q.giveUp = time.AfterFunc(grace, q.cancel)
+			q.cancelTimer = time.AfterFunc(grace, q.cancel)
 			return Event{}, &Error{Kind: ctx.Err()}
 		}
 	}
@@ -220,8 +220,8 @@ func (w *Watch) currentRequest() *question {
 			defer cancel()
 			q.answers <- w.ask(ctx, from)
 		}()
-	} else if w.question.giveUp != nil {
-		w.question.giveUp.Stop()
+	} else if w.question.cancelTimer != nil {
+		w.question.cancelTimer.Stop()
 	}
 	return w.question
 }
@@ -234,7 +234,7 @@ func (c *Client) isCutOff() bool {
 	}
 	s.enter()
 	defer s.mu.Unlock()
-	return !s.isLive && s.refusesUsers == nil
+	return !s.isLive && s.acquireError == nil
 }
 
 // ask fetches the next changes. If there is no position, or changes were lost, it reads the full state instead.

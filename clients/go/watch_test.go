@@ -12,12 +12,12 @@ import (
 func expectEvents(t *testing.T, watch *Watch, kinds ...EventKind) {
 	t.Helper()
 	for _, kind := range kinds {
-		equal(t, must(watch.Next(limited(t)))(t).Kind, kind)
+		equal(t, must(watch.Next(testContext(t)))(t).Kind, kind)
 	}
 }
 
 func TestL27AFollowerSeesEachLeaderAndAValueIsClearedWithItsAcquisition(t *testing.T) {
-	c, name, ctx := commonCluster(t), t.Name(), limited(t)
+	c, name, ctx := commonCluster(t), t.Name(), testContext(t)
 	one, other := c.connect(t, Config{Caching: AlwaysCache}), c.connect(t, Config{})
 	leader := must(one.Acquire(ctx, name))(t)
 	check(t, leader.Publish(ctx, "10.0.0.1:80"))
@@ -58,7 +58,7 @@ func holderOfTwoPages(t *testing.T, c *cluster, prefix string) *Client {
 		for i := range 64 {
 			locks[fmt.Sprintf("%sm%02d-%02d", prefix, set, i)] = Shared
 		}
-		must(holder.AcquireAll(limited(t), locks))(t)
+		must(holder.AcquireAll(testContext(t), locks))(t)
 	}
 	return holder
 }
@@ -76,7 +76,7 @@ func positionIn(answer []byte) []byte {
 }
 
 func TestL26AMultiPageStateIncludesChangesBetweenPagesExactlyOnce(t *testing.T) {
-	c, prefix, ctx := ownCluster(t, 1, nil), t.Name()+"/", limited(t)
+	c, prefix, ctx := ownCluster(t, 1, nil), t.Name()+"/", testContext(t)
 	holder := holderOfTwoPages(t, c, prefix)
 	early := must(holder.Acquire(ctx, prefix+"a"))(t)
 	must(holder.Acquire(ctx, prefix+"z"))(t)
@@ -108,7 +108,7 @@ func TestL26AMultiPageStateIncludesChangesBetweenPagesExactlyOnce(t *testing.T) 
 }
 
 func TestL26APageFromAnotherPrimaryRestartsTheRead(t *testing.T) {
-	c, prefix, ctx := ownCluster(t, 1, nil), t.Name()+"/", limited(t)
+	c, prefix, ctx := ownCluster(t, 1, nil), t.Name()+"/", testContext(t)
 	holder := holderOfTwoPages(t, c, prefix)
 	early := must(holder.Acquire(ctx, prefix+"a"))(t)
 	hasFirstPage, resume := make(chan struct{}), make(chan struct{})
@@ -147,7 +147,7 @@ func TestL26AWatchRereadsTheStateAfterAServerRestart(t *testing.T) {
 	expectEvents(t, watch, EventState)
 	c.kill(0)
 	check(t, c.start(0))
-	guard := must(client.Acquire(limited(t), "lock"))(t)
+	guard := must(client.Acquire(testContext(t), "lock"))(t)
 	expectEvents(t, watch, EventState)
 	equal(t, watch.Lock("lock").Holders[0].Token, guard.Token())
 }
@@ -164,7 +164,7 @@ func TestAWatchThatIsPolledReportsAnOutage(t *testing.T) {
 }
 
 func TestHundredsOfWatchesAllWaitAtThePrimaryAndGetTheChange(t *testing.T) {
-	client, ctx := commonCluster(t).connect(t, Config{}), limited(t)
+	client, ctx := commonCluster(t).connect(t, Config{}), testContext(t)
 	var events []*future[Event]
 	var watches [300]*Watch
 	next := func(watch *Watch) *future[Event] { return start(func() (Event, error) { return watch.Next(ctx) }) }

@@ -18,15 +18,15 @@ type openSection struct {
 	// Whether ending the section may have to wait out an outage.
 	mayWait bool
 	// Closed when the library's call has returned err.
-	left chan struct{}
-	err  error
+	returned chan struct{}
+	err      error
 }
 
 // Maximum time that Release waits for a section that may be waiting for the cluster.
 const releaseWait = time.Second
 
 func newOpenSection(mayWait bool) *openSection {
-	return &openSection{steps: make(chan func()), mayWait: mayWait, left: make(chan struct{})}
+	return &openSection{steps: make(chan func()), mayWait: mayWait, returned: make(chan struct{})}
 }
 
 func (s *openSection) Release() error {
@@ -35,7 +35,7 @@ func (s *openSection) Release() error {
 		timeout = time.After(releaseWait)
 	}
 	select {
-	case <-s.left:
+	case <-s.returned:
 	case <-timeout:
 	}
 	return nil
@@ -43,14 +43,14 @@ func (s *openSection) Release() error {
 
 func (s *openSection) finish() error {
 	s.stop()
-	<-s.left
+	<-s.returned
 	return s.err
 }
 
 func (s *openSection) stop() {
 	select {
 	case s.steps <- nil:
-	case <-s.left:
+	case <-s.returned:
 	}
 }
 
@@ -98,7 +98,7 @@ func (d *driver) enter(id string, arguments []string) error {
 		options = append(options, plumeria.MaxHold(milliseconds(arguments[3])))
 	}
 	section := newOpenSection(d.grace() != 0)
-	defer close(section.left)
+	defer close(section.returned)
 	section.err = d.client.Do(ctx, arguments[0], func(_ context.Context, guard *plumeria.Guard) error {
 		stopTimer()
 		return d.work(id, section, guard)
@@ -111,7 +111,7 @@ func (d *driver) enter(id string, arguments []string) error {
 
 func (d *driver) job(id, name string, period time.Duration) (string, error) {
 	section := newOpenSection(true)
-	defer close(section.left)
+	defer close(section.returned)
 	schedule := plumeria.Schedule{Period: period, RetryAfterFailure: true}
 	_, section.err = d.run(name, schedule, func(_ context.Context, run plumeria.Run) error {
 		return d.work(id, section, run.Guard)

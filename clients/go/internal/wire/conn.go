@@ -25,7 +25,7 @@ type Call[T any] struct {
 	encode func(*encoder)
 	decode func(*decoder) T
 	// The response is a plain T, not a Result that may contain a refusal.
-	neverRefused bool
+	isNeverRefused bool
 }
 
 // Conn is a connection to a member. It is safe for concurrent use.
@@ -38,7 +38,7 @@ type Conn struct {
 	socket, stream net.Conn
 	reader         *bufio.Reader
 	done           chan struct{}
-	received       atomic.Uint64
+	bytesReceived  atomic.Uint64
 
 	mu          sync.Mutex
 	unwritten   []byte
@@ -51,7 +51,7 @@ type Conn struct {
 	// Whether Wake has been called since beforeWrite last started.
 	isWoken bool
 	// The previous write's buffer, kept for reuse.
-	spare []byte
+	spareBuffer []byte
 }
 
 func newConn(endpoint string, socket net.Conn) *Conn {
@@ -180,14 +180,14 @@ func (c *Conn) Done() <-chan struct{} { return c.done }
 
 // Received returns the number of bytes received so far. It keeps growing while a long response arrives over a slow
 // link.
-func (c *Conn) Received() uint64 { return c.received.Load() }
+func (c *Conn) Received() uint64 { return c.bytesReceived.Load() }
 
 // countedStream reads from a connection's stream, and counts the bytes.
 type countedStream struct{ conn *Conn }
 
 func (s countedStream) Read(buffer []byte) (int, error) {
 	n, err := s.conn.stream.Read(buffer)
-	s.conn.received.Add(uint64(n))
+	s.conn.bytesReceived.Add(uint64(n))
 	return n, err
 }
 
@@ -221,7 +221,7 @@ func (c *Conn) writeOnce(add func() []chan struct{}) error {
 	}
 	c.mu.Lock()
 	frames := c.unwritten
-	c.unwritten, c.spare = c.spare[:0], frames
+	c.unwritten, c.spareBuffer = c.spareBuffer[:0], frames
 	c.mu.Unlock()
 	if len(frames) > 0 {
 		if _, err := c.stream.Write(frames); err != nil {
@@ -323,7 +323,7 @@ func (call Call[T]) readAnswer(d *decoder) (answer T, refusal *Refusal) {
 	if method := d.uint(); method != call.method {
 		d.fail("request %d got the response to request %d", call.method, method)
 	}
-	if !call.neverRefused && d.bool() {
+	if !call.isNeverRefused && d.bool() {
 		refusal = readRefusal(d)
 	} else if call.decode != nil {
 		answer = call.decode(d)

@@ -109,9 +109,9 @@ func (c *Conn) greet(wanted MemberSet, config *tls.Config, early func(*Conn)) (e
 		return fmt.Errorf("%w: the member rejected the client's certificate (%v); check that the certificate "+
 			"is current, and was issued by this cluster's CA", ErrTLS, alert.Err)
 	} else if config != nil && errors.Is(err, ErrTLS) {
-		return fmt.Errorf("%w: the member received unencrypted data; %s", ErrTLS, noTermination)
+		return fmt.Errorf("%w: the member received unencrypted data; %s", ErrTLS, noTLSTerminationHint)
 	} else if config != nil && isDisconnect(err) {
-		return fmt.Errorf("%w; %s", err, passThrough)
+		return fmt.Errorf("%w; %s", err, passThroughHint)
 	}
 	return err
 }
@@ -152,21 +152,21 @@ func handshakeError(err error) error {
 		return errDeclined
 	case errors.As(err, new(tls.RecordHeaderError)):
 		// A member without TLS would not respond at all.
-		return fmt.Errorf("%w: the server does not speak TLS; %s", ErrTLS, noHTTP)
+		return fmt.Errorf("%w: the server does not speak TLS; %s", ErrTLS, memberPortHint)
 	case isDisconnect(err):
 		return errors.New("the connection closed during the TLS handshake; check that the member is running " +
 			"with TLS (a load balancer may be full, or have no healthy member)")
 	case strings.HasSuffix(err.Error(), "error decoding message"):
 		// The member received other bytes ahead of the client's. The alert type is not exported, so match on the text.
-		return fmt.Errorf("%w: the member could not decode the handshake; %s", ErrTLS, noProxy)
+		return fmt.Errorf("%w: the member could not decode the handshake; %s", ErrTLS, disableProxyHint)
 	case errors.As(err, new(x509.UnknownAuthorityError)):
-		return fmt.Errorf("%w: %v; %s", ErrTLS, err, otherCA)
+		return fmt.Errorf("%w: %v; %s", ErrTLS, err, wrongCAHint)
 	case errors.As(err, new(x509.HostnameError)):
-		return fmt.Errorf("%w: %v; %s", ErrTLS, err, otherName)
+		return fmt.Errorf("%w: %v; %s", ErrTLS, err, wrongNameHint)
 	case errors.As(err, new(x509.CertificateInvalidError)):
 		return fmt.Errorf("%w: %v", ErrTLS, err)
 	}
-	return fmt.Errorf("%w: %v; %s", ErrTLS, err, noTermination)
+	return fmt.Errorf("%w: %v; %s", ErrTLS, err, noTLSTerminationHint)
 }
 
 // hello encodes the client's first message, leaving the cluster and sender fields zero.
@@ -190,7 +190,7 @@ func readWelcome(reader io.Reader) (Welcome, error) {
 		return Welcome{}, &readError{" without responding", err}
 	}
 	if !bytes.HasPrefix(head[:], []byte(magic)) {
-		return Welcome{}, errors.New("the server does not speak Plumeria's protocol; " + noHTTP)
+		return Welcome{}, errors.New("the server does not speak Plumeria's protocol; " + memberPortHint)
 	}
 	if theirs := binary.LittleEndian.Uint16(head[8:]); theirs != version {
 		return Welcome{}, fmt.Errorf("the member uses protocol version %d, but this client uses %d; "+

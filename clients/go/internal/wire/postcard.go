@@ -80,8 +80,8 @@ func (d *decoder) uint32() uint32 {
 
 // skipUint128 skips a 128-bit integer that the client does not need.
 func (d *decoder) skipUint128() {
-	const longest = 19
-	for i := 0; i < longest && i < len(d.bytes); i++ {
+	const encodedMaxBytes = 19
+	for i := 0; i < encodedMaxBytes && i < len(d.bytes); i++ {
 		if d.bytes[i] < 0x80 {
 			d.bytes = d.bytes[i+1:]
 			return

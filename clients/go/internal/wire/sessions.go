@@ -162,9 +162,9 @@ type Renewed struct {
 	Stamp   uint64
 	Notices []Notice
 	// Whether there are more notices that did not fit in this response.
-	HasMore   bool
-	Spread    time.Duration
-	IsCrowded bool
+	HasMore         bool
+	Spread          time.Duration
+	IsNearLockLimit bool
 	// Changes whenever the result of ListWaits does. May be nil.
 	WaitsVersion *uint64
 }
@@ -187,7 +187,7 @@ func Renew(session, stamp, floor uint64) Call[Renewed] {
 			r.HasMore = d.bool()
 		}
 		r.Spread = d.milliseconds()
-		r.IsCrowded = d.bool()
+		r.IsNearLockLimit = d.bool()
 		if d.expectOneElement(); d.bool() {
 			version := d.uint()
 			r.WaitsVersion = &version
@@ -254,5 +254,5 @@ func GetStatus() Call[Status] {
 		_, _, _, _, _, _ = d.uint(), d.uint(), d.uint(), d.string(), d.string(), d.uint32()
 		return s
 	}
-	return Call[Status]{method: methodStatus, decode: decode, neverRefused: true}
+	return Call[Status]{method: methodStatus, decode: decode, isNeverRefused: true}
 }

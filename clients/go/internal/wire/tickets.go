@@ -13,7 +13,7 @@ const (
 	ticketPrefix                             = "plt1_"
 	clusterBytes, secretBytes, checksumBytes = 16, 16, 4
 	// Request and response variants of methodAuxiliary.
-	addedSubmit, addedOutcomes = 3, 2
+	auxiliarySubmit, auxiliaryOutcomes = 3, 2
 )
 
 // Secret proves that the claiming client has the ticket.
@@ -75,7 +75,7 @@ func withTickets(plain Call[[]Outcome], requests []Request) Call[[]Outcome] {
 		return plain
 	}
 	encode := func(e *encoder) {
-		e.uint(addedSubmit)
+		e.uint(auxiliarySubmit)
 		plain.encode(e)
 		e.uint(uint64(len(found)))
 		for _, r := range found {
@@ -88,7 +88,7 @@ func withTickets(plain Call[[]Outcome], requests []Request) Call[[]Outcome] {
 		}
 	}
 	decode := func(d *decoder) []Outcome {
-		if d.uint() != addedOutcomes {
+		if d.uint() != auxiliaryOutcomes {
 			d.fail("the response contains no results")
 		}
 		return readOutcomes(d)

@@ -83,10 +83,10 @@ type sqlHandle struct {
 
 func (h sqlHandle) query(statement string) (rows, error) { return h.db.Query(statement) }
 
-func (h sqlHandle) transact(block func(handle) error) error {
+func (h sqlHandle) transact(body func(handle) error) error {
 	tx := must(h.db.(interface{ Begin() (*sql.Tx, error) }).Begin())
 	defer tx.Rollback()
-	if err := block(sqlHandle{tx, h.dialect}); err != nil {
+	if err := body(sqlHandle{tx, h.dialect}); err != nil {
 		return err
 	}
 	return tx.Commit()
@@ -147,8 +147,8 @@ type pgxHandle struct {
 
 func (h pgxHandle) query(statement string) (rows, error) { return h.db.Query(ctx, statement) }
 
-func (h pgxHandle) transact(block func(handle) error) error {
-	return pgx.BeginFunc(ctx, h.db, func(tx pgx.Tx) error { return block(pgxHandle{h.root, tx}) })
+func (h pgxHandle) transact(body func(handle) error) error {
+	return pgx.BeginFunc(ctx, h.db, func(tx pgx.Tx) error { return body(pgxHandle{h.root, tx}) })
 }
 
 func (h pgxHandle) write(balance string) error { return h.exec(fmt.Sprintf(writeBalance, balance)) }
@@ -186,8 +186,8 @@ type account struct{ ID, Balance int64 }
 
 func (h gormHandle) query(statement string) (rows, error) { return h.db.Raw(statement).Rows() }
 
-func (h gormHandle) transact(block func(handle) error) error {
-	return h.db.Transaction(func(tx *gorm.DB) error { return block(gormHandle{tx}) })
+func (h gormHandle) transact(body func(handle) error) error {
+	return h.db.Transaction(func(tx *gorm.DB) error { return body(gormHandle{tx}) })
 }
 
 func (h gormHandle) write(balance string) error {

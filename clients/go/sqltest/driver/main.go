@@ -23,7 +23,7 @@ type handle interface {
 	finish(commits bool) error
 	enclose() (handle, error)
 	// transact runs a plain or nested transaction.
-	transact(block func(handle) error) error
+	transact(body func(handle) error) error
 	query(statement string) (rows, error)
 	database(level string) database
 	// fence calls Guard.Fence in this transaction.
