@@ -45,7 +45,7 @@ final class Driver {
         void finish(boolean commits) throws SQLException;
 
         /** Runs a fenced transaction. A level of -1 selects the default isolation level. */
-        void fenced(Hold hold, int level, Runnable block) throws SQLException;
+        void fenced(Hold hold, int level, Runnable work) throws SQLException;
 
         /** Runs the action on a connection without a transaction. */
         void withConnection(Fence.Action<SQLException> action) throws SQLException;
@@ -53,7 +53,7 @@ final class Driver {
         void execute(String sql) throws SQLException;
 
         /** Runs a plain or nested transaction. */
-        void transact(Runnable block) throws SQLException;
+        void transact(Runnable work) throws SQLException;
 
         /** Returns the open transaction's connection. */
         Connection connection();

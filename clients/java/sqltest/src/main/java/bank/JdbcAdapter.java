@@ -50,7 +50,7 @@ final class JdbcAdapter implements Driver.Adapter {
     }
 
     @Override
-    public void fenced(Hold hold, int level, Runnable block) throws SQLException {
+    public void fenced(Hold hold, int level, Runnable work) throws SQLException {
         if (level >= 0) {
             connection.setTransactionIsolation(level);
         }
@@ -58,7 +58,7 @@ final class JdbcAdapter implements Driver.Adapter {
         try {
             Fence.run(plain, hold, db -> {
                 connection = db;
-                block.run();
+                work.run();
             });
         } finally {
             connection = plain;
@@ -72,11 +72,11 @@ final class JdbcAdapter implements Driver.Adapter {
     }
 
     @Override
-    public void transact(Runnable block) throws SQLException {
+    public void transact(Runnable work) throws SQLException {
         enclose();
         boolean commits = false;
         try {
-            block.run();
+            work.run();
             commits = true;
         } finally {
             finish(commits);

@@ -92,10 +92,10 @@ final class SpringAdapter implements Driver.Adapter {
     }
 
     @Override
-    public void fenced(Hold hold, int level, Runnable block) {
+    public void fenced(Hold hold, int level, Runnable work) {
         var definition = new DefaultTransactionDefinition();
         definition.setIsolationLevel(level);
-        new FencedTransactions(manager, definition).run(hold, block);
+        new FencedTransactions(manager, definition).run(hold, work);
     }
 
     @Override
@@ -106,9 +106,9 @@ final class SpringAdapter implements Driver.Adapter {
     }
 
     @Override
-    public void transact(Runnable block) {
+    public void transact(Runnable work) {
         var nested = new DefaultTransactionDefinition(DefaultTransactionDefinition.PROPAGATION_NESTED);
-        new TransactionTemplate(manager, nested).executeWithoutResult(status -> block.run());
+        new TransactionTemplate(manager, nested).executeWithoutResult(status -> work.run());
     }
 
     @Override

@@ -23,7 +23,7 @@ import org.jspecify.annotations.Nullable;
 public final class Builder {
     private static final String DEV_CLUSTER = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
     private static final Duration HOUR = Duration.ofHours(1);
-    static final Duration LONGEST = Duration.ofDays(30 * 365);
+    static final Duration DURATION_MAX = Duration.ofDays(30 * 365);
 
     private @Nullable List<Endpoint> endpoints;
     private String name = System.getProperty("user.name", "") + "/java";
@@ -295,7 +295,7 @@ public final class Builder {
 
     /** A test cluster takes precedence over the cluster in the environment variable. */
     private @Nullable Credentials credentialsLine() {
-        String line = TestHooks.hasCluster() ? "" : variable("LOCK_CREDENTIALS", "");
+        String line = TestHooks.hasCluster() ? "" : envValue("LOCK_CREDENTIALS", "");
         return line.isEmpty() ? credentials : Credentials.parse("LOCK_CREDENTIALS", line);
     }
 
@@ -306,12 +306,12 @@ public final class Builder {
             return null;
         }
         String cluster = line != null ? line.cluster() : "plumeria";
-        return new Tls(source, tlsCluster != null ? tlsCluster : variable("LOCK_TLS_CLUSTER", cluster));
+        return new Tls(source, tlsCluster != null ? tlsCluster : envValue("LOCK_TLS_CLUSTER", cluster));
     }
 
     private @Nullable PemFiles defaultFiles(@Nullable Credentials line) {
         List<String> variables = List.of("LOCK_TLS_CERT", "LOCK_TLS_KEY", "LOCK_TLS_CA");
-        List<String> files = variables.stream().map(name -> variable(name, "")).toList();
+        List<String> files = variables.stream().map(name -> envValue(name, "")).toList();
         if (line == null && files.stream().allMatch(String::isEmpty)) {
             return null;
         }
@@ -337,7 +337,7 @@ public final class Builder {
         Credentials line = credentialsLine();
         String fallback = line != null ? line.endpoints() : DEV_CLUSTER;
         try {
-            return ofTest != null ? ofTest : parse(variable("LOCK_ENDPOINTS", fallback));
+            return ofTest != null ? ofTest : parse(envValue("LOCK_ENDPOINTS", fallback));
         } catch (IllegalArgumentException e) {
             throw new IllegalArgumentException("invalid LOCK_ENDPOINTS: " + e.getMessage(), e);
         }
@@ -356,7 +356,7 @@ public final class Builder {
      * Strips what env files leave around a value: a byte order mark, whitespace and one pair of quotes. Credentials set
      * by the application override all environment variables.
      */
-    private String variable(String name, String fallback) {
+    private String envValue(String name, String fallback) {
         if (credentials != null) {
             return fallback;
         }
@@ -373,7 +373,7 @@ public final class Builder {
         if (time.isNegative()) {
             throw new IllegalArgumentException(what + " must not be negative, but it is " + Durations.readable(time));
         }
-        return time.compareTo(LONGEST) > 0 ? LONGEST : time;
+        return time.compareTo(DURATION_MAX) > 0 ? DURATION_MAX : time;
     }
 
     /** Like {@link #boundedDuration}, but also rejects zero, which would give the caller a lock that is already lost. */

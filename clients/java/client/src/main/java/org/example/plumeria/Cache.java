@@ -35,7 +35,7 @@ final class Cache {
         Guard guard =
                 clerk.getOrClose(() -> start(name, mode, caching, purpose)).orElse(null);
         if (guard != null) {
-            guard.state.allowed = allowed;
+            guard.state.allowedWarnings = allowed;
         }
         return guard;
     }
@@ -52,9 +52,9 @@ final class Cache {
             return Optional.empty();
         }
         lock.onStarted(caching);
-        Guard guard = new Guard(clerk, lock.alone, caching);
+        Guard guard = new Guard(clerk, lock.singletonList, caching);
         guard.state.begin(guard, purpose, purpose.runner());
-        if (clerk.events.isOn) {
+        if (clerk.events.hasListener) {
             guard.state.usage = new Usage(clerk, List.of(name), Listener.Kind.LOCK);
         }
         return Optional.of(guard);
@@ -81,8 +81,8 @@ final class Cache {
         }
         if (caching == Caching.HOT) {
             Grant grant = lock.heldGrant();
-            grant.isOnTrial =
-                    heat.onAcquisition(lock.name, clerk.now, grant.waited) && trials.getsTrial(lock.name, grant.token);
+            grant.isOnTrial = heat.onAcquisition(lock.name, clerk.now, grant.waitTime)
+                    && trials.getsTrial(lock.name, grant.token);
             if (!grant.isOnTrial) {
                 return false;
             }
@@ -93,7 +93,7 @@ final class Cache {
             remove(oldest);
             oldest.giveUp();
         }
-        clerk.ticker.soon();
+        clerk.ticker.scheduleSoon();
         (caching == Caching.HOT ? hot : explicit).add(lock);
         return true;
     }

@@ -21,8 +21,8 @@ final class Claim extends LockWaiter implements Outbox.Handler {
 
     private final Ticket ticket;
     private final boolean waits;
-    private @Nullable Grant own;
-    private @Nullable Timer repetition;
+    private @Nullable Grant claimedGrant;
+    private @Nullable Timer resendTimer;
 
     Claim(
             Clerk clerk,
@@ -67,14 +67,14 @@ final class Claim extends LockWaiter implements Outbox.Handler {
     }
 
     private void beginClaim() {
-        repetition = null;
+        resendTimer = null;
         clerk.claims.computeIfAbsent(locks.get(0), _ -> new ArrayList<>()).add(this);
-        clerk.touch(locks.get(0));
+        clerk.markDirty(locks.get(0));
     }
 
     @Override
     boolean hasClaimed() {
-        return own == locks.get(0).grant;
+        return claimedGrant == locks.get(0).grant;
     }
 
     @Override
@@ -89,8 +89,8 @@ final class Claim extends LockWaiter implements Outbox.Handler {
         } else if (locks.get(0).waiters.contains(this)) {
             endClaim();
             // A timer that is already due can still fire after being cancelled.
-            repetition = clerk.after(clerk.pace.renewalInterval(true, false), () -> {
-                if (repetition != null) {
+            resendTimer = clerk.after(clerk.pace.renewalInterval(true, false), () -> {
+                if (resendTimer != null) {
                     beginClaim();
                 }
             });
@@ -98,9 +98,9 @@ final class Claim extends LockWaiter implements Outbox.Handler {
     }
 
     private void endClaim() {
-        if (repetition != null) {
-            repetition.cancel();
-            repetition = null;
+        if (resendTimer != null) {
+            resendTimer.cancel();
+            resendTimer = null;
         }
         clerk.claims.computeIfPresent(locks.get(0), (lock, all) -> all.remove(this) && all.isEmpty() ? null : all);
     }
@@ -117,7 +117,7 @@ final class Claim extends LockWaiter implements Outbox.Handler {
                 fail(new IllegalArgumentException("the ticket belongs to another cluster (" + ids + ")"));
             }
         } else if (lock.grant != null && !lock.isForced() && clerk.isLive) {
-            if (lock.grant == own) {
+            if (lock.grant == claimedGrant) {
                 tryStart();
             } else {
                 onSpent();
@@ -149,12 +149,12 @@ final class Claim extends LockWaiter implements Outbox.Handler {
     @Override
     public void onOutcome(long asked, Outcome outcome) {
         LocalLock lock = locks.get(0);
-        lock.isPending = false;
-        clerk.touch(lock);
+        lock.hasPendingRequest = false;
+        clerk.markDirty(lock);
         switch (outcome.kind()) {
             case GRANTED -> {
                 lock.onAcquire(new LocalLock.Place(asked, Mode.EXCLUSIVE, false), outcome);
-                nextWaitingClaim().ifPresent(heir -> heir.own = lock.grant);
+                nextWaitingClaim().ifPresent(heir -> heir.claimedGrant = lock.grant);
             }
             // A release acknowledges the forced release, and the claim is then resent.
             case ALREADY_HELD -> lock.onForced(outcome.token());

@@ -59,7 +59,7 @@ final class Clerk {
     /** Pending claims. They are too rare to deserve a field in every lock. */
     final Map<LocalLock, List<Claim>> claims = new HashMap<>();
     /** Locks that are held in shared mode while another session is waiting for them. */
-    final Set<LocalLock> yielding = new LinkedHashSet<>();
+    final Set<LocalLock> yieldingLocks = new LinkedHashSet<>();
 
     final Set<Waiter<?>> waiters = new LinkedHashSet<>();
     final Set<PermitWaiter> permits = new LinkedHashSet<>();
@@ -68,9 +68,9 @@ final class Clerk {
      * semaphore's line holds the permits whose release is still unanswered, and the try-acquires behind them. A line is
      * never empty.
      */
-    final Map<String, SequencedSet<PermitWaiter>> permitLines = new HashMap<>();
+    final Map<String, SequencedSet<PermitWaiter>> permitQueues = new HashMap<>();
     /** Callers that are waiting for a session. */
-    final Set<Promise<Boolean>> connecting = new LinkedHashSet<>();
+    final Set<Promise<Boolean>> sessionWaiters = new LinkedHashSet<>();
 
     /** Number of successful try-acquires since the last failed one, not counting those on cached locks. */
     long successfulTries;
@@ -114,9 +114,9 @@ final class Clerk {
     private boolean isStarted;
     long sessionEndedAt;
     /** Head of the list of holds that count as users. */
-    private @Nullable HoldState holds;
+    private @Nullable HoldState firstHold;
 
-    private final Queue<LocalLock> touched = new ArrayDeque<>();
+    private final Queue<LocalLock> dirtyLocks = new ArrayDeque<>();
 
     Clerk(Settings settings) {
         this.settings = settings;
@@ -215,7 +215,7 @@ final class Clerk {
         Session current = session;
         return failure == null
                 && current != null
-                && current.lease.left(mono, settings.wallClockMs().getAsLong() * MS) > 0;
+                && current.lease.remaining(mono, settings.wallClockMs().getAsLong() * MS) > 0;
     }
 
     /** Reads the clocks for this step, and expires the lease if it has run out. */
@@ -228,16 +228,16 @@ final class Clerk {
         Session current = openSession();
         if (current.lease.hasNewWallOffset(now, wall)) {
             current.lease = current.lease.withWallOffset(mono(), wall);
-            ticker.soon();
+            ticker.scheduleSoon();
         }
-        long left = current.lease.left(now, wall);
+        long left = current.lease.remaining(now, wall);
         if (left <= 0) {
             isLive = false;
-            ticker.soon();
+            ticker.scheduleSoon();
             events.onChange(Change.SUSPENDED);
             for (HoldState hold : holds()) {
                 // If the wall clock has jumped, users still get the rest of the lease to stop.
-                hold.guaranteed = Math.max(hold.guaranteed, current.lease.deadline());
+                hold.guaranteedUntil = Math.max(hold.guaranteedUntil, current.lease.deadline());
                 hold.onLeaseExpired(-left);
             }
             log(
@@ -282,7 +282,7 @@ final class Clerk {
     }
 
     long leaseLeft() {
-        return session == null ? 0 : Math.max(session.lease.left(now, wall), 0);
+        return session == null ? 0 : Math.max(session.lease.remaining(now, wall), 0);
     }
 
     long margin() {
@@ -329,7 +329,7 @@ final class Clerk {
             throw closed(name);
         }
         TestHooks.checkCluster(settings, name);
-        ticker.soon();
+        ticker.scheduleSoon();
         if (!isStarted) {
             isStarted = true;
             writer.start();
@@ -342,10 +342,10 @@ final class Clerk {
         return locks.computeIfAbsent(name, _ -> new LocalLock(this, name));
     }
 
-    void touch(LocalLock lock) {
-        if (!lock.isTouched) {
-            lock.isTouched = true;
-            touched.add(lock);
+    void markDirty(LocalLock lock) {
+        if (!lock.isDirty) {
+            lock.isDirty = true;
+            dirtyLocks.add(lock);
         }
     }
 
@@ -353,9 +353,9 @@ final class Clerk {
         if (failure != null) {
             return;
         }
-        boolean hasChanged = !touched.isEmpty();
-        for (LocalLock lock; (lock = touched.poll()) != null; ) {
-            lock.isTouched = false;
+        boolean hasChanged = !dirtyLocks.isEmpty();
+        for (LocalLock lock; (lock = dirtyLocks.poll()) != null; ) {
+            lock.isDirty = false;
             lock.settle();
         }
         if (isClosing && hasChanged) {
@@ -375,20 +375,20 @@ final class Clerk {
     }
 
     void add(HoldState hold) {
-        hold.counts = true;
-        hold.next = holds;
-        if (holds != null) {
-            holds.previous = hold;
+        hold.countsAsUser = true;
+        hold.next = firstHold;
+        if (firstHold != null) {
+            firstHold.previous = hold;
         }
-        holds = hold;
+        firstHold = hold;
     }
 
     void remove(HoldState hold) {
-        hold.counts = false;
+        hold.countsAsUser = false;
         if (hold.previous != null) {
             hold.previous.next = hold.next;
         } else {
-            holds = hold.next;
+            firstHold = hold.next;
         }
         if (hold.next != null) {
             hold.next.previous = hold.previous;
@@ -401,7 +401,7 @@ final class Clerk {
 
     List<HoldState> holds() {
         List<HoldState> all = new ArrayList<>();
-        for (HoldState hold = holds; hold != null; hold = hold.next) {
+        for (HoldState hold = firstHold; hold != null; hold = hold.next) {
             all.add(hold);
         }
         return all;
@@ -427,7 +427,8 @@ final class Clerk {
     void force(Predicate<HoldState> isForced) {
         for (HoldState hold : holds()) {
             if (isForced.test(hold)) {
-                hold.guaranteed = Math.max(hold.guaranteed, openSession().lease.deadline());
+                hold.guaranteedUntil =
+                        Math.max(hold.guaranteedUntil, openSession().lease.deadline());
                 hold.lose(Loss.FORCED);
             }
         }
@@ -462,7 +463,7 @@ final class Clerk {
         if (renewed.startMono() >= current.lease.startMono()) {
             current.lease = renewed;
         }
-        if (!isLive && renewed.left(now, wall) > 0 && !current.isAbandoned) {
+        if (!isLive && renewed.remaining(now, wall) > 0 && !current.isAbandoned) {
             isLive = true;
             if (current.hasBegun) {
                 events.onChange(Change.RESUMED);
@@ -470,16 +471,16 @@ final class Clerk {
             current.hasBegun = true;
             writer.wake();
             OutageGrace.resumeAll(this);
-            locks.values().forEach(this::touch);
+            locks.values().forEach(this::markDirty);
             List.copyOf(permits).forEach(PermitWaiter::settle);
-            List.copyOf(connecting).forEach(caller -> caller.complete(true));
+            List.copyOf(sessionWaiters).forEach(caller -> caller.complete(true));
         }
     }
 
     /** Fails all waiting callers. */
     void failWaiters(Function<String, RuntimeException> failure) {
         List.copyOf(waiters).forEach(waiter -> waiter.fail(failure.apply(waiter.name)));
-        List.copyOf(connecting).forEach(caller -> caller.fail(failure.apply("")));
+        List.copyOf(sessionWaiters).forEach(caller -> caller.fail(failure.apply("")));
     }
 
     /**
@@ -505,7 +506,7 @@ final class Clerk {
             link.end(new IOException(why));
         }
         keeper.startOver();
-        ticker.soon();
+        ticker.scheduleSoon();
         isLive = false;
         if (!isClosing) {
             events.onChange(Change.LOST);

@@ -11,7 +11,7 @@ import org.example.plumeria.wire.Call;
 
 /** Shuts a client down (C5). Methods that wait must run outside a step. */
 final class Closing {
-    /** How long to wait for users, unless the lease is shorter or a user has been promised more time. */
+    /** How long to wait for users, unless the lease is shorter or a user is guaranteed more time. */
     private static final long USERS_WAIT = 15 * Clerk.SECOND;
 
     private Closing() {}
@@ -48,7 +48,7 @@ final class Closing {
         }
     }
 
-    static void closeAfterBlocks(Clerk clerk) {
+    static void closeAfterSections(Clerk clerk) {
         clerk.hooks.refuseInHook();
         clerk.step(() -> {
             // The JVM may exit before the client closes, so run the hooks for cached locks first.
@@ -88,7 +88,7 @@ final class Closing {
     private static void end(Clerk clerk, Session session, List<HoldState> users) {
         boolean areUsersLeft = !clerk.await(
                 userStopTimeout(clerk),
-                () -> users.stream().noneMatch(hold -> hold.counts) && !clerk.sections.keepAnyGrant());
+                () -> users.stream().noneMatch(hold -> hold.countsAsUser) && !clerk.sections.keepAnyGrant());
         List<LocalLock> idle = clerk.get(() -> idleLocks(clerk));
         if (areUsersLeft || clerk.settings.onRevoke() != null) {
             boolean needsHook = clerk.get(() -> {
@@ -106,7 +106,7 @@ final class Closing {
             }
         }
         if (areUsersLeft) {
-            // The session is left to expire, so all promises are kept and the lock delay applies.
+            // The session is left to expire, so all guarantees are kept and the lock delay applies.
             clerk.log(
                     Level.WARNING,
                     "the client is closing while guards are open, so their locks stay held until the lease expires; "
@@ -153,7 +153,7 @@ final class Closing {
         }
         for (HoldState hold : clerk.holds()) {
             hold.invalidate(Loss.CLOSED);
-            hold.counts = false;
+            hold.countsAsUser = false;
         }
         for (Waiter<?> waiter : clerk.waiters) {
             waiter.result.fail(clerk.closed(waiter.name));

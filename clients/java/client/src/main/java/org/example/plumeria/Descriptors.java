@@ -20,9 +20,9 @@ final class Descriptors {
     static final Descriptors OF_PROCESS = new Descriptors("/proc/self");
 
     /** Counting reads an entry for each open file, so the result is reused for this multiple of the time it took. */
-    private static final long VALID_FACTOR = 1000;
+    private static final long COUNT_CACHE_FACTOR = 1000;
     /** Counting can also be slow because the JVM has just started or was paused, so the reuse time is capped. */
-    private static final long VALID_MAX = 10 * Clerk.SECOND;
+    private static final long COUNT_CACHE_MAX = 10 * Clerk.SECOND;
     /** More descriptors than a process can have. */
     private static final long UNLIMITED = Integer.MAX_VALUE;
 
@@ -32,7 +32,7 @@ final class Descriptors {
     /** Number of descriptors left in the first half. Negative if the process uses more than half. */
     private long room;
     /** Monotonic time at which {@link #room} must be recounted. */
-    private long expires = Long.MIN_VALUE;
+    private long recountAt = Long.MIN_VALUE;
 
     Descriptors(String processDirectory) {
         this.processDirectory = processDirectory;
@@ -60,9 +60,9 @@ final class Descriptors {
 
     private void refresh() {
         long began = Clerk.mono();
-        if (began >= expires) {
+        if (began >= recountAt) {
             room = countAvailable();
-            expires = began + Math.min(VALID_FACTOR * (Clerk.mono() - began), VALID_MAX);
+            recountAt = began + Math.min(COUNT_CACHE_FACTOR * (Clerk.mono() - began), COUNT_CACHE_MAX);
         }
     }
 

@@ -29,7 +29,7 @@ final class Dial {
     volatile boolean isResolving;
 
     /** Returns the frames that follow the hello. */
-    volatile Function<Connection, byte[]> early = _ -> new byte[0];
+    volatile Function<Connection, byte[]> earlyFrames = _ -> new byte[0];
 
     private volatile @Nullable Connection opening;
     private volatile boolean isCancelled;
@@ -62,7 +62,9 @@ final class Dial {
                 exchangeWithin(connection, timeout, connection::connect);
                 boolean isLast = address.equals(addresses.getLast());
                 exchangeWithin(
-                        connection, isLast ? welcomeTimeout : timeout, () -> connection.greet(tls, wanted, early));
+                        connection,
+                        isLast ? welcomeTimeout : timeout,
+                        () -> connection.greet(tls, wanted, earlyFrames));
                 return connection;
             } catch (IOException e) {
                 failure = e;

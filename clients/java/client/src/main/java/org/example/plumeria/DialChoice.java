@@ -18,7 +18,7 @@ import org.jspecify.annotations.Nullable;
  */
 final class DialChoice {
     /** The state of the connection that the session was using. */
-    enum LeftState {
+    enum PreviousState {
         /** The connection still counts as a route to its member. */
         LATE,
         /** The connection is open, so its member may be hung. */
@@ -30,14 +30,14 @@ final class DialChoice {
     /** The addresses that were dialled in this round. */
     final List<Endpoint> tried = new ArrayList<>();
 
-    LeftState leftState = LeftState.GONE;
+    PreviousState previousState = PreviousState.GONE;
     /** When connections opened before the search stop postponing dials. */
     long backstop = Long.MIN_VALUE;
     /** When the lease expires, or {@code Long.MIN_VALUE} if there is no session. */
     long leaseEnd = Long.MIN_VALUE;
 
     /** The session's current or last connection, or null for a new session. */
-    private final @Nullable Connection left;
+    private final @Nullable Connection previousConnection;
 
     private final Clerk clerk;
     private final Route route;
@@ -49,7 +49,7 @@ final class DialChoice {
 
     DialChoice(Clerk clerk, @Nullable Connection left) {
         this.clerk = clerk;
-        this.left = left;
+        this.previousConnection = left;
         route = clerk.keeper.route;
         pool = clerk.keeper.pool;
     }
@@ -81,7 +81,11 @@ final class DialChoice {
             Endpoint reported = entry.getValue().endpoint();
             if (id == named.member() || (reported != null && reported.equals(named.endpoint()))) {
                 // The client may be unable to reach the address that the members use.
-                return new Lead(id, left != null && id == left.member() && reported != null ? left.endpoint : reported);
+                return new Lead(
+                        id,
+                        previousConnection != null && id == previousConnection.member() && reported != null
+                                ? previousConnection.endpoint
+                                : reported);
             }
         }
         return named;
@@ -114,23 +118,27 @@ final class DialChoice {
 
     /** Whether the session's connection leads to this member and is merely late. */
     boolean isLateMember(long member) {
-        return leftState == LeftState.LATE && left != null && left.member() == member;
+        return previousState == PreviousState.LATE
+                && previousConnection != null
+                && previousConnection.member() == member;
     }
 
     private boolean isLateAddress(@Nullable Endpoint endpoint) {
-        return leftState == LeftState.LATE && left != null && left.endpoint.equals(endpoint);
+        return previousState == PreviousState.LATE
+                && previousConnection != null
+                && previousConnection.endpoint.equals(endpoint);
     }
 
     /** The fixed deadline after which neither this connection nor a primary that it reported can postpone a dial. */
     long trustedUntil(Spare spare) {
-        if (spare.opened.isEmpty()) {
+        if (spare.openedAt.isEmpty()) {
             return backstop;
         }
-        long opened = spare.opened.getAsLong();
+        long opened = spare.openedAt.getAsLong();
         if (wasOpenedUnderLease(spare)) {
             return opened + clerk.pace.dialPostponement();
         }
-        return opened + clerk.pace.dialPostponementWithoutLease(left != null);
+        return opened + clerk.pace.dialPostponementWithoutLease(previousConnection != null);
     }
 
     boolean isTrusted(Spare spare) {
@@ -139,7 +147,7 @@ final class DialChoice {
 
     /** Whether this search opened the connection while the lease was valid. */
     private boolean wasOpenedUnderLease(Spare spare) {
-        return spare.opened.isPresent() && spare.opened.getAsLong() < leaseEnd;
+        return spare.openedAt.isPresent() && spare.openedAt.getAsLong() < leaseEnd;
     }
 
     /** The spare connections that postpone dials. The others still get greetings. */
@@ -186,7 +194,7 @@ final class DialChoice {
 
     /** Returns the next address to dial, or empty if none is left in this round. */
     Optional<Endpoint> next() {
-        List<Endpoint> endpoints = route.endpointsAfter(left);
+        List<Endpoint> endpoints = route.endpointsAfter(previousConnection);
         if (lead.endpoint() != null) {
             endpoints.addFirst(lead.endpoint());
         }
@@ -201,7 +209,7 @@ final class DialChoice {
         if (!pool.dialsTo(endpoint).isEmpty() && !mayBeBalancer(endpoint)) {
             return true;
         }
-        if (left != null && isLateAddress(endpoint) && mayServe(left.member())) {
+        if (previousConnection != null && isLateAddress(endpoint) && mayServe(previousConnection.member())) {
             return true;
         }
         return postponingSpares().stream()

@@ -24,7 +24,7 @@ final class Events {
     private static final long WARNING_INTERVAL = 60 * Clerk.SECOND;
 
     /** Whether the client has a listener. */
-    final boolean isOn;
+    final boolean hasListener;
 
     private final Clerk clerk;
     private final List<Listener> listeners;
@@ -41,7 +41,7 @@ final class Events {
     Events(Clerk clerk) {
         this.clerk = clerk;
         listeners = clerk.settings.listeners();
-        isOn = !listeners.isEmpty();
+        hasListener = !listeners.isEmpty();
     }
 
     void onUse(Listener.Use use) {
@@ -50,7 +50,7 @@ final class Events {
 
     /** An outage counts as a single disconnection, however many members fail. */
     void onChange(Change change) {
-        if (isOn && !(change == Change.DISCONNECTED && (isDisconnected || clerk.isClosing))) {
+        if (hasListener && !(change == Change.DISCONNECTED && (isDisconnected || clerk.isClosing))) {
             isDisconnected = change == Change.DISCONNECTED || (isDisconnected && change != Change.CONNECTED);
             add(listener -> listener.onChange(change));
         }

@@ -32,13 +32,13 @@ public final class Fence {
     /** Timeout for testing a connection, in seconds. */
     private static final int PING_SECONDS = 10;
 
-    private static final String ENCLOSED =
+    private static final String ENCLOSED_MESSAGE =
             "the fenced transaction must be the outermost one, but a transaction is already open and could commit after the lock is released; commit or roll back the open transaction first (in SQLite, also enable auto-commit)";
-    private static final String UNFENCED =
+    private static final String UNFENCED_MESSAGE =
             "Fence.enter cannot protect a transaction that you started yourself; use Fence.run(connection, guard, work) or Spring's FencedTransactions instead of enter and commit";
-    static final String ENDED =
+    static final String ENDED_MESSAGE =
             "the transaction was committed or rolled back inside the callback, so later statements were not fenced and may have been committed; remove the commit or rollback, and do not ignore database errors (in MySQL, DDL statements also commit)";
-    private static final String ABORTED =
+    private static final String ABORTED_MESSAGE =
             "a statement failed inside the fenced transaction, so nothing was committed; let the error propagate, or wrap the statement in a savepoint";
 
     /** The tags of all transactions whose work is running. Only PostgreSQL's tags identify a transaction. */
@@ -121,13 +121,13 @@ public final class Fence {
     public static <T extends @Nullable Object, E extends Exception> T call(
             Connection connection, Hold hold, Work<T, E> work) throws SQLException, E {
         FenceConnection db = withoutTransaction(connection, hold);
-        return FenceAttempts.<T, SQLException, E>repeat(hold, () -> transact(db, connection, hold, work));
+        return FenceAttempts.<T, SQLException, E>retry(hold, () -> transact(db, connection, hold, work));
     }
 
     private static FenceConnection withoutTransaction(Connection connection, Hold hold) throws SQLException {
         FenceConnection db = new FenceConnection(connection);
         if (db.hasTransaction()) {
-            throw new FenceException(hold.name(), ENCLOSED);
+            throw new FenceException(hold.name(), ENCLOSED_MESSAGE);
         }
         return db;
     }
@@ -165,11 +165,11 @@ public final class Fence {
             throws SQLException, E {
         List<DataSource> open = OPEN_POOLS.get();
         if (open.contains(pool)) {
-            throw new FenceException(hold.name(), ENCLOSED);
+            throw new FenceException(hold.name(), ENCLOSED_MESSAGE);
         }
         open.add(pool);
         try {
-            return FenceAttempts.<T, SQLException, E>repeat(hold, () -> {
+            return FenceAttempts.<T, SQLException, E>retry(hold, () -> {
                 try (Connection connection = pool.getConnection()) {
                     return transact(withoutTransaction(connection, hold), connection, hold, work);
                 }
@@ -226,7 +226,7 @@ public final class Fence {
      * @throws LockLostException if the lock is lost, or has been seen invalid and not confirmed since
      */
     public static <T extends @Nullable Object> T whenConfirmed(Hold hold, Supplier<T> transaction) {
-        return FenceAttempts.<T, RuntimeException, RuntimeException>repeat(hold, transaction::get);
+        return FenceAttempts.<T, RuntimeException, RuntimeException>retry(hold, transaction::get);
     }
 
     /**
@@ -254,13 +254,13 @@ public final class Fence {
         try {
             T result = new FenceGate(connection, hold.name()).run(work);
             if (!mistakes.afterFencedWork(db, hold.name(), tag, activityIfUnused)) {
-                throw new FenceException(hold.name(), ENDED);
+                throw new FenceException(hold.name(), ENDED_MESSAGE);
             }
             db.checkNotReplayed();
             return result;
         } catch (SQLException | RuntimeException e) {
             if (showsAbortedTransaction(e)) {
-                throw new FenceException(hold.name(), ABORTED, e);
+                throw new FenceException(hold.name(), ABORTED_MESSAGE, e);
             }
             if (!connection.isValid(PING_SECONDS)) {
                 // The work's exception may be only a symptom. For example, Hibernate's find returns null after an idle
@@ -367,7 +367,7 @@ public final class Fence {
     public static void enter(Connection connection, Hold hold, Hold... others) throws SQLException {
         FenceConnection db = new FenceConnection(connection);
         if (connection.getAutoCommit() || !isFenced(db, connection)) {
-            throw new FenceException(hold.name(), UNFENCED);
+            throw new FenceException(hold.name(), UNFENCED_MESSAGE);
         }
         new FenceRows(hold, others).present(db);
     }

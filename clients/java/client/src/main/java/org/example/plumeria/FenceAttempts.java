@@ -33,7 +33,7 @@ final class FenceAttempts {
     private FenceAttempts() {}
 
     /** Confirms the hold before each attempt. The application's work runs at most once. */
-    static <T extends @Nullable Object, A extends Exception, B extends Exception> T repeat(
+    static <T extends @Nullable Object, A extends Exception, B extends Exception> T retry(
             Hold hold, Attempt<T, A, B> attempt) throws A, B {
         int conflicts = 0;
         while (true) {

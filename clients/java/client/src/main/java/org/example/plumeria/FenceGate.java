@@ -24,11 +24,11 @@ import org.jspecify.annotations.Nullable;
  * finished. A late statement would commit without a fence, or join the transaction of the connection's next user.
  */
 final class FenceGate {
-    private static final String LATE =
+    private static final String LATE_CALL_MESSAGE =
             "the fenced transaction has already ended, so its connection and statements can no longer be used; prepare statements inside each callback, and wait for any threads that use them before the callback returns";
-    private static final String COMMIT =
+    private static final String COMMIT_MESSAGE =
             "the callback tried to commit the fenced transaction itself, so nothing was committed; remove the commit or setAutoCommit(true) from the callback, including jOOQ's transaction() and Hibernate's commit()";
-    private static final String CLOSED =
+    private static final String CLOSED_MESSAGE =
             "the connection must stay open until the fenced transaction commits; remove close() or try-with-resources from the callback";
     /**
      * Interval between attempts to cancel the statements of failed work. Short statements finish before the first
@@ -36,7 +36,8 @@ final class FenceGate {
      */
     private static final long CANCEL_INTERVAL_MS = 100;
     /** These methods do not run a statement. */
-    private static final Set<String> HARMLESS = Set.of("close", "isClosed", "cancel", "abort", "toString", "hashCode");
+    private static final Set<String> UNGATED_METHODS =
+            Set.of("close", "isClosed", "cancel", "abort", "toString", "hashCode");
 
     /** A proxy keeps the driver's own interfaces, such as PGConnection. */
     private static final ClassValue<Class<?>[]> INTERFACES = new ClassValue<>() {
@@ -60,7 +61,7 @@ final class FenceGate {
     private final Queue<AtomicReference<Object>> calls = new ConcurrentLinkedQueue<>();
 
     /** The error message for all further calls. Null while the gate is open. */
-    private volatile @Nullable String refusal;
+    private volatile @Nullable String rejectionMessage;
 
     FenceGate(Connection target, String name) throws SQLException {
         this.name = name;
@@ -87,8 +88,8 @@ final class FenceGate {
 
     /** Waits for the calls in progress, so that they finish before the commit or rollback. */
     private void close(@Nullable Throwable failure) {
-        boolean hasTriedCommit = COMMIT.equals(refusal);
-        refusal = LATE;
+        boolean hasTriedCommit = COMMIT_MESSAGE.equals(rejectionMessage);
+        rejectionMessage = LATE_CALL_MESSAGE;
         boolean isInterrupted = false;
         for (long waitedMs = 1; !calls.isEmpty(); waitedMs++) {
             isInterrupted |= Thread.interrupted();
@@ -101,7 +102,9 @@ final class FenceGate {
             Thread.currentThread().interrupt();
         }
         if (hasTriedCommit && !(failure instanceof Error || failure instanceof FenceException)) {
-            throw failure == null ? new FenceException(name, COMMIT) : new FenceException(name, COMMIT, failure);
+            throw failure == null
+                    ? new FenceException(name, COMMIT_MESSAGE)
+                    : new FenceException(name, COMMIT_MESSAGE, failure);
         }
     }
 
@@ -127,11 +130,11 @@ final class FenceGate {
             if (method.getName().equals("equals")) {
                 return proxy == arguments[0];
             } else if (origin == null && method.getName().equals("close")) {
-                throw new FenceException(name, CLOSED);
+                throw new FenceException(name, CLOSED_MESSAGE);
             }
             Object result;
             try {
-                result = canWrite && !HARMLESS.contains(method.getName())
+                result = canWrite && !UNGATED_METHODS.contains(method.getName())
                         ? admit(target, method, arguments)
                         : method.invoke(target, arguments);
             } catch (InvocationTargetException e) {
@@ -154,8 +157,8 @@ final class FenceGate {
     }
 
     private void checkOpen() {
-        if (refusal != null) {
-            throw new FenceException(name, refusal);
+        if (rejectionMessage != null) {
+            throw new FenceException(name, rejectionMessage);
         }
     }
 
@@ -180,12 +183,12 @@ final class FenceGate {
             // The work may have finished without seeing this call.
             checkOpen();
             if (commits(method, arguments)) {
-                refusal = COMMIT;
-                throw new FenceException(name, COMMIT);
+                rejectionMessage = COMMIT_MESSAGE;
+                throw new FenceException(name, COMMIT_MESSAGE);
             } else if (arguments == null && method.getName().equals("rollback")) {
                 // Throwing here would hide the exception that the application is handling, so the work fails when it
                 // finishes instead.
-                refusal = Fence.ENDED;
+                rejectionMessage = Fence.ENDED_MESSAGE;
             }
             return method.invoke(target, arguments);
         } finally {

@@ -27,9 +27,9 @@ final class FenceRows {
     private static final int SEEN_COLUMN = 2;
     private static final int WRITTEN_COLUMN = 3;
 
-    private static final String OLD_SNAPSHOT =
+    private static final String OLD_SNAPSHOT_MESSAGE =
             "the transaction's snapshot is missing the previous holder's writes; acquire all locks before the fenced transaction begins, or acquire them together as a lock set";
-    private static final String WRONG_TABLE =
+    private static final String WRONG_TABLE_MESSAGE =
             "the plumeria_fences table must compare names byte by byte, have the primary key (name, slot), and use InnoDB in MySQL; match the definition in Fence.createTable";
 
     /** What one holder presents for one name. */
@@ -112,7 +112,7 @@ final class FenceRows {
             return rows.getString("mark");
         } catch (SQLException e) {
             if (CARDINALITY_VIOLATION.equals(e.getSQLState())) {
-                throw new FenceException(batch.get(0).name(), WRONG_TABLE, e);
+                throw new FenceException(batch.get(0).name(), WRONG_TABLE_MESSAGE, e);
             }
             throw e;
         }
@@ -129,7 +129,7 @@ final class FenceRows {
     /** The next row must match the presentation's name, or else two locks are sharing a fence. */
     private static void checkNextRow(Presentation presentation, ResultSet rows) throws SQLException {
         if (!rows.next() || !rows.getString("name").equals(presentation.name())) {
-            throw new FenceException(presentation.name(), WRONG_TABLE);
+            throw new FenceException(presentation.name(), WRONG_TABLE_MESSAGE);
         }
         checkStoredRow(presentation, rows);
     }
@@ -144,9 +144,9 @@ final class FenceRows {
         try (PreparedStatement query = db.prepare(FenceSql.MYSQL_READ, name, presentation.slot());
                 ResultSet row = query.executeQuery()) {
             if (!row.next()) {
-                throw new FenceException(presentation.name(), OLD_SNAPSHOT);
+                throw new FenceException(presentation.name(), OLD_SNAPSHOT_MESSAGE);
             } else if (!Arrays.equals(row.getBytes("name"), name) || row.getLong("is_innodb") == 0) {
-                throw new FenceException(presentation.name(), WRONG_TABLE);
+                throw new FenceException(presentation.name(), WRONG_TABLE_MESSAGE);
             }
             checkStoredRow(presentation, row);
             long uses = row.getLong("uses");
@@ -158,7 +158,7 @@ final class FenceRows {
                             presentation.slot(),
                             uses)
                     != 1) {
-                throw new FenceException(presentation.name(), OLD_SNAPSHOT);
+                throw new FenceException(presentation.name(), OLD_SNAPSHOT_MESSAGE);
             }
         }
     }
@@ -199,7 +199,7 @@ final class FenceRows {
     private static void checkStoredRow(Presentation presentation, ResultSet row) throws SQLException {
         long greatest = row.getLong(presentation.isReader() ? WRITTEN_COLUMN : SEEN_COLUMN);
         Guard fake = presentation.hold() instanceof Guard guard && guard.isFake() ? guard : null;
-        if (greatest <= presentation.token() || (fake != null && fake.hasAnyToken)) {
+        if (greatest <= presentation.token() || (fake != null && fake.passesEveryFence)) {
             return;
         }
 

@@ -13,16 +13,16 @@ final class Grant {
     final long token;
     final Mode mode;
     /** Number of the request that asked for this grant. */
-    final long acquire;
+    final long requestNumber;
 
-    final List<Grant> alone = List.of(this);
+    final List<Grant> singletonList = List.of(this);
     /** The most recently started acquisition. */
     @Nullable
     HoldState lastUser;
 
     /** The caching policy of the last acquisition. Null if the grant was never used, in which case it needs no hook. */
     @Nullable
-    Caching usedWith;
+    Caching lastCaching;
     /** The policy under which the grant is cached, or null if it is not cached. */
     @Nullable
     Caching cachedAs;
@@ -39,25 +39,25 @@ final class Grant {
     /** Monotonic time at which the primary last reported a waiting session. */
     long wantedAt;
     /** How long the grant's last waiter had to wait. */
-    long waited;
+    long waitTime;
     /** Number of consecutive hook failures. */
-    int failures;
+    int hookFailures;
 
-    private long lastArrival;
+    private long lastAdmittedArrival;
     private int startsLeft;
     private long startsUntil;
 
     Grant(long token, Mode mode, long acquire) {
         this.token = token;
         this.mode = mode;
-        this.acquire = acquire;
+        this.requestNumber = acquire;
     }
 
     void onWanted(long arrivals, long now) {
         wantedAt = now;
         if (!isWanted) {
             isWanted = true;
-            lastArrival = arrivals;
+            lastAdmittedArrival = arrivals;
             startsLeft = YIELD_STARTS_MAX;
             startsUntil = now + YIELD_TIME;
         }
@@ -65,7 +65,9 @@ final class Grant {
 
     /** Whether this local waiter goes ahead of other sessions. The first user always does, so no grant is wasted. */
     boolean hasTurn(long arrival, long now) {
-        return !isWanted || usedWith == null || (arrival <= lastArrival && startsLeft > 0 && now < startsUntil);
+        return !isWanted
+                || lastCaching == null
+                || (arrival <= lastAdmittedArrival && startsLeft > 0 && now < startsUntil);
     }
 
     /**
@@ -80,7 +82,7 @@ final class Grant {
     }
 
     void onStarted(Caching caching) {
-        usedWith = caching;
+        lastCaching = caching;
         isLastAcquisition |= caching == Caching.NEVER;
         startsLeft--;
     }

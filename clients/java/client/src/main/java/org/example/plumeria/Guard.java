@@ -21,7 +21,7 @@ public final class Guard extends Hold implements AutoCloseable {
 
     boolean isClaimed;
     /** Whether this is a fake guard that every fence accepts. */
-    boolean hasAnyToken;
+    boolean passesEveryFence;
 
     Guard(Clerk clerk, List<LocalLock> locks, Caching caching) {
         super(new HoldState(clerk, locks.get(0).name, locks.get(0).heldGrant().token, locks, grantsOf(locks), null));
@@ -33,7 +33,7 @@ public final class Guard extends Hold implements AutoCloseable {
 
     private static List<Grant> grantsOf(List<LocalLock> locks) {
         return locks.size() == 1
-                ? locks.get(0).heldGrant().alone
+                ? locks.get(0).heldGrant().singletonList
                 : locks.stream().map(LocalLock::heldGrant).toList();
     }
 
@@ -59,7 +59,7 @@ public final class Guard extends Hold implements AutoCloseable {
             } else if (grant.mode == Mode.EXCLUSIVE) {
                 grant.isTokenRead = true;
                 grant.isLastAcquisition |= caching != Caching.EXPLICIT;
-                state.clerk.touch(state.locks.get(i));
+                state.clerk.markDirty(state.locks.get(i));
             }
         }
         readToken = isShared ? 0 : state.token;
@@ -128,7 +128,7 @@ public final class Guard extends Hold implements AutoCloseable {
             state.checkNotLost("");
             state.locks.get(0).endAfterAcquisition();
             Session session = state.clerk.openSession();
-            return new Call.Write(session.id, name(), state.token, ++session.writes);
+            return new Call.Write(session.id, name(), state.token, ++session.writeCount);
         });
     }
 

@@ -19,9 +19,9 @@ final class Heat {
     /** Number of repeats in the current series. */
     private int repeats;
     /** Total time that those repeats waited for their grants, excluding the first, in ns. */
-    private long repeatsWaited;
+    private long repeatWaitTime;
     // Monotonic times.
-    private long seriesBegan;
+    private long seriesStart;
     private long hotUntil;
 
     /** Records an acquisition that had to wait for a new grant, and returns whether the lock is hot. */
@@ -29,12 +29,12 @@ final class Heat {
         if (!remember(name, now / Clerk.SECOND)) {
             return false;
         }
-        repeatsWaited += waited;
-        long age = now - seriesBegan;
-        if (repeats == 0 || age > Math.max(Clerk.SECOND, 2 * repeatsWaited)) {
+        repeatWaitTime += waited;
+        long age = now - seriesStart;
+        if (repeats == 0 || age > Math.max(Clerk.SECOND, 2 * repeatWaitTime)) {
             repeats = 1;
-            repeatsWaited = 0;
-            seriesBegan = now;
+            repeatWaitTime = 0;
+            seriesStart = now;
         } else if (++repeats == HOT_REPEATS) {
             repeats = 0;
             hotUntil = now + Math.max(Clerk.SECOND, age);

@@ -66,7 +66,7 @@ public sealed class Hold permits Guard, Permit {
      * @throws InterruptedException if the thread is interrupted while waiting
      */
     public void confirm() throws InterruptedException {
-        confirm(Builder.LONGEST);
+        confirm(Builder.DURATION_MAX);
     }
 
     /**
@@ -115,7 +115,7 @@ public sealed class Hold permits Guard, Permit {
      * @param warnings the warnings to disable
      */
     public void allow(Warning... warnings) {
-        state.allowed |= Warning.bits(warnings);
+        state.allowedWarnings |= Warning.bits(warnings);
     }
 
     @Override

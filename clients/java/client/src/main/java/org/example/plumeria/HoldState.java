@@ -54,12 +54,12 @@ final class HoldState {
     /** Why the hold is lost, or null. */
     volatile @Nullable Loss loss;
     /** Monotonic time until which the user may rely on the grant, even if the hold becomes invalid (L28). */
-    long guaranteed;
+    long guaranteedUntil;
     /** Whether the hold counts as a user, in which case it is in the clerk's list. */
-    boolean counts;
+    boolean countsAsUser;
 
     /** The warnings that the application has disabled for this acquisition, as {@link Warning#bits}. */
-    int allowed;
+    int allowedWarnings;
 
     Purpose purpose = Purpose.MANUAL;
     /** The thread running the critical section, if known. */
@@ -89,9 +89,9 @@ final class HoldState {
      * A strong reference to a manual hold, kept until its first check. Using a weak reference from the start would slow
      * down every acquisition of a cached lock.
      */
-    private @Nullable Hold unwatched;
+    private @Nullable Hold strongHold;
 
-    private @Nullable WeakReference<Hold> watched;
+    private @Nullable WeakReference<Hold> weakHold;
 
     HoldState(
             Clerk clerk,
@@ -112,7 +112,7 @@ final class HoldState {
     void begin(Hold hold, Purpose kind, @Nullable Thread sectionRunner) {
         purpose = kind;
         runner = sectionRunner;
-        unwatched = kind == Purpose.MANUAL ? hold : null;
+        strongHold = kind == Purpose.MANUAL ? hold : null;
         clerk.add(this);
     }
 
@@ -121,11 +121,11 @@ final class HoldState {
      * but releases nothing, because the application may still be relying on the lock.
      */
     void warnIfDropped() {
-        if (unwatched != null) {
-            watched = new WeakReference<>(unwatched);
-            unwatched = null;
-        } else if (watched != null && watched.refersTo(null) && timer == null) {
-            watched = null;
+        if (strongHold != null) {
+            weakHold = new WeakReference<>(strongHold);
+            strongHold = null;
+        } else if (weakHold != null && weakHold.refersTo(null) && timer == null) {
+            weakHold = null;
             clerk.log(
                     Level.WARNING,
                     "the lock '" + name
@@ -141,7 +141,7 @@ final class HoldState {
             isUnused = false;
             clerk.tries.onHandedOut(this);
             // Only now do waiters with a timeout learn that the lock is in use.
-            locks.forEach(clerk::touch);
+            locks.forEach(clerk::markDirty);
         });
     }
 
@@ -150,7 +150,7 @@ final class HoldState {
     }
 
     boolean allows(Warning warning) {
-        return warning.isIn(allowed);
+        return warning.isIn(allowedWarnings);
     }
 
     Mode mode(LocalLock lock) {
@@ -163,7 +163,7 @@ final class HoldState {
         if (left == 0 && outage != null) {
             outage.wasSeenInvalid = true;
         }
-        guaranteed = Math.max(guaranteed, clerk.now + left);
+        guaranteedUntil = Math.max(guaranteedUntil, clerk.now + left);
         return left;
     }
 
@@ -278,7 +278,7 @@ final class HoldState {
             invalidate(Loss.CLOSED);
         }
         if (loss == null && clerk.now >= deadline) {
-            guaranteed = Math.max(guaranteed, clerk.now + timeToStop);
+            guaranteedUntil = Math.max(guaranteedUntil, clerk.now + timeToStop);
             lose(Loss.MAX_HOLD);
         }
         if (outage != null && outage.isOver()) {
@@ -292,7 +292,7 @@ final class HoldState {
     }
 
     /** Sets or replaces the maximum hold time of a hold that is not lost. It stays valid for {@code validFor} ns. */
-    void limit(Duration maxHold, long validFor, long toStop) {
+    void setMaxHold(Duration maxHold, long validFor, long toStop) {
         cancelTimer();
         this.maxHold = maxHold;
         deadline = clerk.now + validFor;
@@ -318,7 +318,8 @@ final class HoldState {
             if (purpose != Purpose.MANUAL
                     && permit == null
                     && (because == Loss.LEASE_ENDED || because == Loss.SESSION_LOST)) {
-                clerk.sections.onLost(this, Math.min(deadline - clerk.now, Builder.LONGEST.toNanos()) + timeToStop);
+                clerk.sections.onLost(
+                        this, Math.min(deadline - clerk.now, Builder.DURATION_MAX.toNanos()) + timeToStop);
             }
         }
         if (end != null) {
@@ -344,20 +345,20 @@ final class HoldState {
             if (deadline == Long.MAX_VALUE) {
                 return;
             }
-            guaranteed = Math.max(guaranteed, deadline + timeToStop);
+            guaranteedUntil = Math.max(guaranteedUntil, deadline + timeToStop);
         }
-        if (guaranteed <= clerk.now) {
+        if (guaranteedUntil <= clerk.now) {
             stopCounting();
         } else {
             cancelTimer();
-            timer = clerk.after(guaranteed - clerk.now, this::stopCounting);
+            timer = clerk.after(guaranteedUntil - clerk.now, this::stopCounting);
         }
     }
 
     /** Stops counting the hold as a user, so that its locks or permit can pass to someone else. */
     void stopCounting() {
         cancelTimer();
-        if (counts) {
+        if (countsAsUser) {
             clerk.remove(this);
             onStopped();
         }

@@ -8,7 +8,7 @@ import org.jspecify.annotations.Nullable;
 /** Runs the revoke hook. A grant that was used is only given back after its hook has succeeded (L17). */
 final class Hooks {
     /** Enough concurrency to overlap the hooks' waits without overloading a store. */
-    private static final int AT_ONCE = 32;
+    private static final int CONCURRENCY_MAX = 32;
     /** The pause after a failed hook doubles with each consecutive failure. */
     private static final long PAUSE_MIN = 50 * Clerk.MS;
 
@@ -17,7 +17,7 @@ final class Hooks {
     private final Clerk clerk;
     private final @Nullable RevokeHook hook;
     private final Executor threads =
-            Threads.withCurrentLoader(Threads.pool(AT_ONCE, work -> new HookThread(this, work)));
+            Threads.withCurrentLoader(Threads.pool(CONCURRENCY_MAX, work -> new HookThread(this, work)));
 
     volatile @Nullable Throwable lastFailure;
 
@@ -55,7 +55,7 @@ final class Hooks {
 
     /** However a hook ends, settling the lock restarts it if it is still needed. */
     private void run(RevokeHook chosen, LocalLock lock, Grant grant) {
-        HoldState hold = new HoldState(clerk, lock.name, grant.token, lock.alone, List.of(), null);
+        HoldState hold = new HoldState(clerk, lock.name, grant.token, lock.singletonList, List.of(), null);
         if (!clerk.get(() -> begin(hold, lock, grant))) {
             return;
         }
@@ -87,7 +87,8 @@ final class Hooks {
         hold.stopCounting();
         if (wasValid && failure != null) {
             lastFailure = failure;
-            clerk.after(Pace.exponentialBackoff(PAUSE_MIN, lock.heldGrant().failures++, PAUSE_MAX), () -> resume(lock));
+            clerk.after(
+                    Pace.exponentialBackoff(PAUSE_MIN, lock.heldGrant().hookFailures++, PAUSE_MAX), () -> resume(lock));
             return;
         }
         if (wasValid) {
@@ -98,6 +99,6 @@ final class Hooks {
 
     private void resume(LocalLock lock) {
         lock.isInHook = false;
-        clerk.touch(lock);
+        clerk.markDirty(lock);
     }
 }

@@ -80,7 +80,7 @@ final class Inquiry {
         }
         delaysAcquire = false;
         cancel();
-        waiter.locks.forEach(clerk::touch);
+        waiter.locks.forEach(clerk::markDirty);
         if (isQueued) {
             askAgain();
         }
@@ -110,7 +110,7 @@ final class Inquiry {
     private void onAnswer(boolean isInUse) {
         link = null;
         if (isInUse) {
-            refuse();
+            failAsInUse();
         } else if (delaysAcquire) {
             allowAcquire();
         } else {
@@ -118,7 +118,7 @@ final class Inquiry {
         }
     }
 
-    private void refuse() {
+    private void failAsInUse() {
         if (clerk.refusals.mustPause(waiter.name, clerk.now)) {
             // This replaces the timer that would let the acquire begin.
             cancel();

@@ -3,7 +3,7 @@ package org.example.plumeria;
 import java.io.IOException;
 import java.lang.System.Logger.Level;
 import java.security.SecureRandom;
-import org.example.plumeria.DialChoice.LeftState;
+import org.example.plumeria.DialChoice.PreviousState;
 import org.example.plumeria.Lateness.Health;
 import org.example.plumeria.wire.Connection;
 import org.example.plumeria.wire.Endpoint;
@@ -20,7 +20,7 @@ import org.jspecify.annotations.Nullable;
  * <p>Invariant: all spare connections and dials belong to the current session, or to the search for a new one.
  */
 final class Keeper {
-    static final SecureRandom SECRETS = new SecureRandom();
+    static final SecureRandom SECURE_RANDOM = new SecureRandom();
 
     final Route route;
     final Pool pool;
@@ -30,7 +30,7 @@ final class Keeper {
     /** Null while the link is responsive. */
     private @Nullable Search search;
     /** Monotonic time at which the search or the upkeep needs to advance. */
-    private long due = Long.MAX_VALUE;
+    private long nextAdvanceAt = Long.MAX_VALUE;
     /** Number of consecutive links that ended before serving a session. */
     private int failures;
     /** Whether the listener was told that the session has no primary. */
@@ -72,18 +72,18 @@ final class Keeper {
 
     /** Schedules the keeper to advance in a separate step, so this is safe to call in the middle of any change. */
     void wake() {
-        due = clerk.now;
-        clerk.ticker.plan();
+        nextAdvanceAt = clerk.now;
+        clerk.ticker.reschedule();
     }
 
     /** Monotonic time at which the keeper or the link's health check needs a tick. */
     long nextDue() {
         Link link = clerk.link;
-        return link == null ? due : Math.min(due, link.lateness.nextDue());
+        return link == null ? nextAdvanceAt : Math.min(nextAdvanceAt, link.lateness.nextDue());
     }
 
     void onTick() {
-        if (clerk.now >= due) {
+        if (clerk.now >= nextAdvanceAt) {
             advance();
         } else if (search == null) {
             upkeep.checkDescriptorsIfDue();
@@ -95,12 +95,12 @@ final class Keeper {
         clerk.runOrClose(() -> clerk.step(() -> {
             report.run();
             advance();
-            clerk.ticker.plan();
+            clerk.ticker.reschedule();
         }));
     }
 
     private void advance() {
-        due = Long.MAX_VALUE;
+        nextAdvanceAt = Long.MAX_VALUE;
         Link link = clerk.link;
         if (link != null) {
             observe(link);
@@ -112,15 +112,15 @@ final class Keeper {
             next = upkeep.advance(link);
         }
         // That call may have woken the keeper.
-        due = Math.min(due, next);
+        nextAdvanceAt = Math.min(nextAdvanceAt, next);
     }
 
     /** Starts or stops the search that runs alongside a link. */
     private void observe(Link link) {
-        link.lateness.hasOthers = !pool.spares.isEmpty() || route.hasOtherAddress(link.connection);
+        link.lateness.canReachOtherMember = !pool.spares.isEmpty() || route.hasOtherAddress(link.connection);
         Health health = link.lateness.health;
-        if (health != Health.PROMPT) {
-            beginSearch(link).choice.leftState = health == Health.LATE ? LeftState.LATE : LeftState.SILENT;
+        if (health != Health.RESPONSIVE) {
+            beginSearch(link).choice.previousState = health == Health.LATE ? PreviousState.LATE : PreviousState.SILENT;
         } else if (search != null) {
             onRecovered(link);
         }
@@ -158,14 +158,14 @@ final class Keeper {
         }
         boolean isSudden = search == null;
         Search running = beginSearch(link);
-        running.choice.leftState = LeftState.GONE;
+        running.choice.previousState = PreviousState.GONE;
         if (why instanceof Refusal refusal && link.connection.isOpen()) {
             keepAfterRejection(running, link, refusal);
         }
         onDisconnected(link.connection.endpoint, why);
         // All of a member's clients notice its failure at once. A client whose link was late has already waited.
         if (isSudden) {
-            running.delayDials(clerk.now + (long) (link.lateness.lot * clerk.pace.spread));
+            running.delayDials(clerk.now + (long) (link.lateness.jitterFraction * clerk.pace.spread));
         }
         delayAfterFailures(running);
         wake();
@@ -174,7 +174,7 @@ final class Keeper {
     /** Members may accept the session and then fail at once. */
     private void delayAfterFailures(Search delayed) {
         if (failures > 1) {
-            delayed.begins = clerk.now + delayed.pause(failures);
+            delayed.startsAt = clerk.now + delayed.pause(failures);
         }
     }
 
@@ -297,7 +297,7 @@ final class Keeper {
         onConnected(connection.endpoint);
         // The lease is measured from the first attempt, so a session that opens late must renew it first.
         Lease lease = session.lease;
-        if (isNew && lease.left(clerk.now, clerk.wall) + lease.margin() >= lease.length() / 5 * 4) {
+        if (isNew && lease.remaining(clerk.now, clerk.wall) + lease.margin() >= lease.length() / 5 * 4) {
             clerk.onRenewed(lease);
         }
         link.begin();

@@ -13,7 +13,7 @@ import org.example.plumeria.wire.Call;
  */
 final class Lateness {
     enum Health {
-        PROMPT,
+        RESPONSIVE,
         /** An answer is overdue. The client searches for another primary, but does not dial this one again. */
         LATE,
         /**
@@ -24,9 +24,9 @@ final class Lateness {
     }
 
     /** The fraction of the spread, from 0 to 1, that this client waits if the member fails (L32). */
-    final double lot = ThreadLocalRandom.current().nextDouble();
+    final double jitterFraction = ThreadLocalRandom.current().nextDouble();
 
-    Health health = Health.PROMPT;
+    Health health = Health.RESPONSIVE;
     /** Number of the view in which the member was the primary, or 0. */
     long view;
     /**
@@ -35,15 +35,15 @@ final class Lateness {
      */
     boolean needsView = true;
     /** Whether the client has a route to another member, without which probing is pointless. */
-    boolean hasOthers;
+    boolean canReachOtherMember;
 
     private final Clerk clerk;
     private final Link link;
     /** The link does not count as late before this time, because a new primary is slow while its clients arrive. */
     private final long quietUntil;
 
-    private long statusSent = Long.MAX_VALUE;
-    private long lastAnswer;
+    private long statusSentAt = Long.MAX_VALUE;
+    private long lastAnswerAt;
 
     Lateness(Clerk clerk, Link link, boolean isReconnect) {
         this.clerk = clerk;
@@ -57,21 +57,21 @@ final class Lateness {
     }
 
     private long nextStatus() {
-        if (statusSent != Long.MAX_VALUE) {
+        if (statusSentAt != Long.MAX_VALUE) {
             return Long.MAX_VALUE;
         } else if (needsView) {
             return 0;
         }
         long since = awaitedSince();
         long next = since == Long.MAX_VALUE ? since : since + clerk.pace.silenceTimeout() / 2;
-        boolean probes = hasOthers && !(clerk.waiters.isEmpty() && clerk.cache.isEmpty());
-        long probe = lastAnswer + clerk.pace.probeInterval(clerk.settings.tls() != null);
+        boolean probes = canReachOtherMember && !(clerk.waiters.isEmpty() && clerk.cache.isEmpty());
+        long probe = lastAnswerAt + clerk.pace.probeInterval(clerk.settings.tls() != null);
         return probes ? Math.min(next, probe) : next;
     }
 
     /** When the oldest unanswered call was sent, or {@code Long.MAX_VALUE}. */
     long oldestCall() {
-        return Math.min(link.oldestCall(), statusSent);
+        return Math.min(link.oldestCall(), statusSentAt);
     }
 
     /** When the client began waiting for an answer without receiving anything, or {@code Long.MAX_VALUE}. */
@@ -82,29 +82,29 @@ final class Lateness {
 
     /** When the link will count as silent if nothing arrives. */
     private long silentFrom() {
-        if (statusSent == Long.MAX_VALUE) {
+        if (statusSentAt == Long.MAX_VALUE) {
             return Long.MAX_VALUE;
         }
         long timeout = clerk.pace.silenceTimeout();
         // Even if this process was paused, the status call still gets time to be answered.
-        return Math.max(awaitedSince() + timeout, statusSent + timeout / 2);
+        return Math.max(awaitedSince() + timeout, statusSentAt + timeout / 2);
     }
 
     /**
      * When the link will count as late if no answer arrives. Each client waits its own fraction of the spread (L32).
      */
     private long lateFrom() {
-        long slack = statusSent == Long.MAX_VALUE ? 0 : clerk.pace.statusSlack(clerk.settings.tls() != null);
-        long due = Math.min(link.answerDue(), statusSent + slack);
+        long slack = statusSentAt == Long.MAX_VALUE ? 0 : clerk.pace.statusSlack(clerk.settings.tls() != null);
+        long due = Math.min(link.answerDue(), statusSentAt + slack);
         return due == Long.MAX_VALUE
                 ? due
-                : Math.max(quietUntil, due + clerk.pace.suspicionTimeout()) + clerk.pace.searchDelay(lot);
+                : Math.max(quietUntil, due + clerk.pace.suspicionTimeout()) + clerk.pace.searchDelay(jitterFraction);
     }
 
     /** When the next status call is due, or the link's health will get worse. */
     long nextDue() {
         return switch (health) {
-            case PROMPT -> Math.min(nextStatus(), Math.min(lateFrom(), silentFrom()));
+            case RESPONSIVE -> Math.min(nextStatus(), Math.min(lateFrom(), silentFrom()));
             case LATE -> Math.min(nextStatus(), silentFrom());
             case SILENT -> nextStatus();
         };
@@ -116,32 +116,32 @@ final class Lateness {
     }
 
     void beforeAnswer() {
-        lastAnswer = clerk.now;
+        lastAnswerAt = clerk.now;
     }
 
     void afterAnswer() {
-        if (health != Health.PROMPT) {
+        if (health != Health.RESPONSIVE) {
             checkHealth();
         }
     }
 
     private void sendStatusIfDue() {
         if (clerk.now >= nextStatus()) {
-            statusSent = clerk.now;
+            statusSentAt = clerk.now;
             link.send(Call.status(), false, this::onStatus, link::leave);
         }
     }
 
     private void onStatus(Status status) {
-        clerk.pace.onStatus(clerk.now - statusSent);
-        statusSent = Long.MAX_VALUE;
+        clerk.pace.onStatus(clerk.now - statusSentAt);
+        statusSentAt = Long.MAX_VALUE;
         view = status.view();
         clerk.keeper.route.onMembers(status.members());
         if (needsView) {
             needsView = false;
             clerk.keeper.wake();
         }
-        clerk.ticker.plan();
+        clerk.ticker.reschedule();
     }
 
     private void checkHealth() {
@@ -151,7 +151,7 @@ final class Lateness {
         } else if (clerk.now >= lateFrom()) {
             health = Health.LATE;
         } else {
-            health = Health.PROMPT;
+            health = Health.RESPONSIVE;
         }
         if (health != before) {
             clerk.keeper.wake();

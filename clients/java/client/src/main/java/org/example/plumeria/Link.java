@@ -61,9 +61,9 @@ final class Link {
     private final ByteArrayOutputStream unwritten = new ByteArrayOutputStream();
     private final Map<Long, Pending<?>> pending = new HashMap<>();
     /** The send time of each call that needs a prompt answer, keyed by id, oldest first. */
-    private final Map<Long, Long> awaited = new LinkedHashMap<>();
+    private final Map<Long, Long> callSendTimes = new LinkedHashMap<>();
 
-    private final Map<Long, Long> keepAlives = new LinkedHashMap<>();
+    private final Map<Long, Long> keepAliveSendTimes = new LinkedHashMap<>();
     private final Set<List<Outbox.Entry>> submissions = new LinkedHashSet<>();
     /** The callback for each unanswered try-acquire question, keyed by id. */
     private final Map<Long, Consumer<Boolean>> questions = new HashMap<>();
@@ -71,7 +71,7 @@ final class Link {
     private long batchesTaken;
     private long batchesWritten;
     /** Id of the call in the last frame, or 0 if that frame was a cancel. */
-    private long lastSent;
+    private long lastSentId;
     /** Whether the member has answered that call. If so, it has read all frames and the socket buffer is empty. */
     private boolean isDrained;
     /** Whether waiting for a write has timed out since the last answer to a submission. */
@@ -79,7 +79,7 @@ final class Link {
     /** Whether the member has renewed the lease or executed a submission. */
     boolean hasServed;
     // Monotonic times.
-    private long lastKeepAlive;
+    private long lastKeepAliveAt;
     private long busyUntil;
     private long noticeDue;
 
@@ -90,7 +90,7 @@ final class Link {
         waits = new WaitCheck(clerk, this, session.id);
         lateness = new Lateness(clerk, this, isReconnect);
         // A new primary is busy, so only send it a renewal when one is due.
-        lastKeepAlive = isReconnect && clerk.isLive ? session.lease.startMono() : Long.MIN_VALUE;
+        lastKeepAliveAt = isReconnect && clerk.isLive ? session.lease.startMono() : Long.MIN_VALUE;
         // A new session attaches with its first calls. The member has just opened it, so requests need not wait (L30).
         noticeDue = isReconnect ? Long.MAX_VALUE : Long.MIN_VALUE;
     }
@@ -108,7 +108,7 @@ final class Link {
         if (isCurrent()) {
             fetchMail(List.of());
             onTick();
-            clerk.ticker.plan();
+            clerk.ticker.reschedule();
         }
     }
 
@@ -143,7 +143,7 @@ final class Link {
             long id = response.number();
             Pending<?> call = forget(id);
             lateness.beforeAnswer();
-            isDrained |= id == lastSent;
+            isDrained |= id == lastSentId;
             if (call != null) {
                 call.answer(response);
             }
@@ -227,7 +227,7 @@ final class Link {
     /** Returns the unanswered requests to the session. */
     void detach() {
         clerk.link = null;
-        submissions.forEach(session.outbox.again::addAll);
+        submissions.forEach(session.outbox.resendQueue::addAll);
         clerk.queries.onLinkEnded();
         List<Consumer<Boolean>> unanswered = List.copyOf(questions.values());
         questions.clear();
@@ -249,8 +249,8 @@ final class Link {
     <T> long send(Call<T> call, boolean isPrompt, Consumer<T> onAnswer, Consumer<Refusal> onRefusal) {
         long id = expect(call, onAnswer, onRefusal);
         if (isPrompt) {
-            awaited.put(id, clerk.now);
-            clerk.ticker.soon();
+            callSendTimes.put(id, clerk.now);
+            clerk.ticker.scheduleSoon();
         }
         unwritten.writeBytes(call.frame(id));
         clerk.writer.wake();
@@ -258,10 +258,10 @@ final class Link {
     }
 
     private <T> long expect(Call<T> call, Consumer<T> onAnswer, Consumer<Refusal> onRefusal) {
-        lastSent = connection.nextId();
+        lastSentId = connection.nextId();
         isDrained = false;
-        pending.put(lastSent, new Pending<>(call, onAnswer, onRefusal));
-        return lastSent;
+        pending.put(lastSentId, new Pending<>(call, onAnswer, onRefusal));
+        return lastSentId;
     }
 
     /**
@@ -283,7 +283,7 @@ final class Link {
 
     void cancel(long id) {
         if (forget(id) != null) {
-            lastSent = 0;
+            lastSentId = 0;
             isDrained = false;
             unwritten.writeBytes(Call.cancelFrame(id));
         }
@@ -297,8 +297,8 @@ final class Link {
     }
 
     private @Nullable Pending<?> forget(long id) {
-        awaited.remove(id);
-        keepAlives.remove(id);
+        callSendTimes.remove(id);
+        keepAliveSendTimes.remove(id);
         questions.remove(id);
         return pending.remove(id);
     }
@@ -335,7 +335,7 @@ final class Link {
                     outcomes -> onOutcomes(batch, outcomes, sent),
                     refusal -> {
                         submissions.remove(batch);
-                        session.outbox.again.addAll(batch);
+                        session.outbox.resendQueue.addAll(batch);
                         onRefusal(refusal);
                     });
         }
@@ -355,7 +355,7 @@ final class Link {
             for (int i = 0; i < batch.size(); i++) {
                 session.outbox.onOutcome(batch.get(i), outcomes.get(i));
             }
-            if (session.outbox.hasDue() || !session.outbox.again.isEmpty()) {
+            if (session.outbox.hasDue() || !session.outbox.resendQueue.isEmpty()) {
                 clerk.writer.wake();
             }
         }
@@ -400,46 +400,48 @@ final class Link {
 
     /** Monotonic send time of the oldest call that the member should answer promptly, or {@code Long.MAX_VALUE}. */
     long oldestCall() {
-        if (awaited.isEmpty() && keepAlives.isEmpty()) {
+        if (callSendTimes.isEmpty() && keepAliveSendTimes.isEmpty()) {
             return Long.MAX_VALUE;
         }
-        return clerk.now - Math.max(oldestAge(awaited), oldestAge(keepAlives));
+        return clerk.now - Math.max(oldestAge(callSendTimes), oldestAge(keepAliveSendTimes));
     }
 
     /** Monotonic time at which the oldest answer is due, or {@code Long.MAX_VALUE}. */
     long answerDue() {
         return Math.min(
-                awaited.isEmpty() ? Long.MAX_VALUE : clerk.now - oldestAge(awaited),
-                keepAlives.isEmpty() ? Long.MAX_VALUE : clerk.now - oldestAge(keepAlives) + clerk.pace.renewalDue());
+                callSendTimes.isEmpty() ? Long.MAX_VALUE : clerk.now - oldestAge(callSendTimes),
+                keepAliveSendTimes.isEmpty()
+                        ? Long.MAX_VALUE
+                        : clerk.now - oldestAge(keepAliveSendTimes) + clerk.pace.renewalDue());
     }
 
     /** Whether an answer is overdue. */
     boolean isSuspect() {
-        long waited = Math.max(oldestAge(awaited), oldestAge(keepAlives) - clerk.pace.primaryTick());
+        long waited = Math.max(oldestAge(callSendTimes), oldestAge(keepAliveSendTimes) - clerk.pace.primaryTick());
         return lateness.health == Lateness.Health.SILENT || waited > clerk.pace.timeout(Pace.LATE_ANSWER_TIMEOUT);
     }
 
     private long nextKeepAlive() {
-        long interval = clerk.pace.renewalInterval(!clerk.waiters.isEmpty(), !keepAlives.isEmpty());
-        if (!keepAlives.isEmpty()) {
-            return lastKeepAlive + interval;
+        long interval = clerk.pace.renewalInterval(!clerk.waiters.isEmpty(), !keepAliveSendTimes.isEmpty());
+        if (!keepAliveSendTimes.isEmpty()) {
+            return lastKeepAliveAt + interval;
         }
         long spacing = interval / RENEWAL_GROUPS;
         // If the wall clock has jumped forward, that also uses up part of the interval.
-        long slept = lastKeepAlive == session.lease.startMono() ? session.lease.slept() : 0;
-        return (lastKeepAlive + interval - slept) / spacing * spacing;
+        long slept = lastKeepAliveAt == session.lease.startMono() ? session.lease.wallClockLead() : 0;
+        return (lastKeepAliveAt + interval - slept) / spacing * spacing;
     }
 
     /** Monotonic time at which the link needs a tick. */
     long nextDue() {
         long due = Math.min(nextKeepAlive(), Math.min(noticeDue, waits.nextDue()));
-        return awaited.isEmpty() ? due : clerk.now;
+        return callSendTimes.isEmpty() ? due : clerk.now;
     }
 
     /** Sends whatever is due. */
     void onTick() {
         if (clerk.now >= nextKeepAlive()) {
-            if (keepAlives.size() == KEEP_ALIVES_MAX) {
+            if (keepAliveSendTimes.size() == KEEP_ALIVES_MAX) {
                 end(Route.silenceError());
                 return;
             }
@@ -462,7 +464,7 @@ final class Link {
         noticeDue = Long.MAX_VALUE;
         send(Call.attach(session.id, session.nonce), true, this::onAttached, refusal -> {
             noticeDue = clerk.now + BUSY_PAUSE;
-            clerk.ticker.plan();
+            clerk.ticker.reschedule();
             onRefusal(refusal);
         });
     }
@@ -475,9 +477,9 @@ final class Link {
 
     private void keepAlive() {
         Lease renewed = new Lease(session.lease.length(), clerk.now, clerk.wall, 0);
-        lastKeepAlive = clerk.now;
-        Call<Renewed> call = Call.renewWaits(session.id, ++session.stamp, session.outbox.floor());
-        keepAlives.put(sendKeepAlive(call, answer -> onRenewed(renewed, answer)), clerk.now);
+        lastKeepAliveAt = clerk.now;
+        Call<Renewed> call = Call.renewWaits(session.id, ++session.keepAliveNumber, session.outbox.floor());
+        keepAliveSendTimes.put(sendKeepAlive(call, answer -> onRenewed(renewed, answer)), clerk.now);
     }
 
     private void onRenewed(Lease renewed, Renewed answer) {
@@ -492,16 +494,16 @@ final class Link {
             noticeDue = Math.min(noticeDue, clerk.now + NOTICE_GRACE);
         }
         clerk.onRenewed(renewed);
-        if (!answer.hasMore() && !clerk.yielding.isEmpty()) {
+        if (!answer.hasMore() && !clerk.yieldingLocks.isEmpty()) {
             clerk.settle();
-            List.copyOf(clerk.yielding).forEach(lock -> lock.onRevokesListed(renewed.startMono()));
+            List.copyOf(clerk.yieldingLocks).forEach(lock -> lock.onRevokesListed(renewed.startMono()));
         }
         waits.onVersion(answer.waitsVersion());
         hasServed = true;
         clerk.pace.onRenewed(clerk.now - renewed.startMono(), answer.spreadMs());
-        if (answer.isCrowded()) {
+        if (answer.isNearLockLimit()) {
             clerk.cache.onNearLockLimit();
         }
-        clerk.ticker.plan();
+        clerk.ticker.reschedule();
     }
 }

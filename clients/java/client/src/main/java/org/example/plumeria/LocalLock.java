@@ -46,11 +46,11 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     }
 
     final String name;
-    final List<LocalLock> alone = List.of(this);
+    final List<LocalLock> singletonList = List.of(this);
     /** In arrival order. */
     final SequencedSet<LockWaiter> waiters = new LinkedHashSet<>();
     /** The waiters that have not learned yet that the lock is in use. */
-    final Set<LockWaiter> uninformed = new LinkedHashSet<>();
+    final Set<LockWaiter> uninformedWaiters = new LinkedHashSet<>();
     /** See {@link Sections}. */
     final List<HoldState> staleSections = new ArrayList<>();
     /** Number of holds that rely on the grant, including invalid ones that still have guaranteed time left (L28). */
@@ -60,8 +60,8 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     /** Whether the revoke hook is running, or is pausing after a failure. */
     boolean isInHook;
 
-    boolean isPending;
-    boolean isTouched;
+    boolean hasPendingRequest;
+    boolean isDirty;
 
     @Nullable
     Grant grant;
@@ -73,18 +73,18 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
 
     private Due due = Due.NONE;
     /** Token of a grant that must be released, or 0. */
-    private long toRelease;
+    private long tokenToRelease;
     /** Token of an unanswered plain release, or 0. */
-    private long releasing;
+    private long releasingToken;
     /** Highest token that the primary has confirmed as released, or whose plain release was sent. */
-    private long released;
+    private long releasedToken;
     /** Highest token that an operator has forcibly released. */
-    private long forced;
+    private long forcedToken;
     /** Token of a forced release that the client has not acknowledged, or 0. */
-    private long unconfirmed;
+    private long unacknowledgedToken;
 
-    private @Nullable Notice granted;
-    private @Nullable Notice revoked;
+    private @Nullable Notice grantNotice;
+    private @Nullable Notice revokeNotice;
 
     LocalLock(Clerk clerk, String name) {
         this.clerk = clerk;
@@ -111,15 +111,15 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
 
     /** Whether the session is neither holding nor requesting the lock. */
     boolean isBlank() {
-        return grant == null && place == null && toRelease == 0 && releasing == 0 && !isPending;
+        return grant == null && place == null && tokenToRelease == 0 && releasingToken == 0 && !hasPendingRequest;
     }
 
     boolean isReleasing(long token) {
-        return toRelease == token || releasing == token;
+        return tokenToRelease == token || releasingToken == token;
     }
 
     boolean isReleaseDue() {
-        return due == Due.FREEING && toRelease != 0;
+        return due == Due.FREEING && tokenToRelease != 0;
     }
 
     boolean hasConflictingUser(Mode mode) {
@@ -138,7 +138,12 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     /** Whether the grant and its current users allow another user. */
     boolean admits(Mode mode, Caching caching) {
         Grant held = grant;
-        if (held == null || held.mode != mode || held.token <= forced || held.isSpent || isInHook || isPending) {
+        if (held == null
+                || held.mode != mode
+                || held.token <= forcedToken
+                || held.isSpent
+                || isInHook
+                || hasPendingRequest) {
             return false;
         }
         if (mode == Mode.SHARED) {
@@ -156,7 +161,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     void onStopped() {
         users--;
         usedAt = clerk.now;
-        clerk.touch(this);
+        clerk.markDirty(this);
     }
 
     boolean isUnderStaleSection() {
@@ -178,8 +183,8 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     void onRevokesListed(long sentAt) {
         if (heldGrant().wantedAt < sentAt) {
             heldGrant().isWanted = false;
-            clerk.yielding.remove(this);
-            clerk.touch(this);
+            clerk.yieldingLocks.remove(this);
+            clerk.markDirty(this);
         }
     }
 
@@ -192,7 +197,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     void giveUp() {
         if (grant != null) {
             grant.isSpent = true;
-            clerk.touch(this);
+            clerk.markDirty(this);
         }
     }
 
@@ -204,7 +209,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     @Override
     public void askAgain() {
         isPlaceStale = place != null;
-        clerk.touch(this);
+        clerk.markDirty(this);
     }
 
     /** Forgets all state that belongs to the session. */
@@ -212,17 +217,17 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         drop();
         waiters.forEach(waiter -> waiter.number = 0);
         place = null;
-        granted = revoked = null;
-        toRelease = releasing = released = forced = unconfirmed = 0;
-        isPending = false;
+        grantNotice = revokeNotice = null;
+        tokenToRelease = releasingToken = releasedToken = forcedToken = unacknowledgedToken = 0;
+        hasPendingRequest = false;
         due = Due.NONE;
-        clerk.touch(this);
+        clerk.markDirty(this);
     }
 
     void onForced(long token) {
-        unconfirmed = token;
-        if (token > forced) {
-            forced = token;
+        unacknowledgedToken = token;
+        if (token > forcedToken) {
+            forcedToken = token;
             if (isForced()) {
                 clerk.force(hold -> hold.locks.contains(this));
                 staleSections.stream()
@@ -231,7 +236,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
                         .forEach(clerk.sections::end);
             }
         }
-        clerk.touch(this);
+        clerk.markDirty(this);
     }
 
     /** Records a notice, keeping the latest grant and the latest revoke for {@link #applyNotices}. */
@@ -239,26 +244,26 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         if (notice.kind() == Notice.Kind.FORCED) {
             onForced(notice.token());
         } else if (notice.kind() == Notice.Kind.GRANTED) {
-            if (granted == null || notice.token() > granted.token()) {
-                granted = notice;
+            if (grantNotice == null || notice.token() > grantNotice.token()) {
+                grantNotice = notice;
             }
         } else {
             // For the same grant, a request to release it supersedes a request to share it.
             boolean keepsShared = notice.flag();
-            if (revoked == null
-                    || notice.token() > revoked.token()
-                    || (notice.token() == revoked.token() && !keepsShared)) {
-                revoked = notice;
+            if (revokeNotice == null
+                    || notice.token() > revokeNotice.token()
+                    || (notice.token() == revokeNotice.token() && !keepsShared)) {
+                revokeNotice = notice;
             }
             // The primary may have granted the acquire, with the grant notice lost or delayed.
-            isPlaceStale |= place != null && notice.token() > released;
+            isPlaceStale |= place != null && notice.token() > releasedToken;
         }
-        clerk.touch(this);
+        clerk.markDirty(this);
     }
 
     /** Takes every action that the recorded facts allow. Only called by {@link Clerk#settle}. */
     void settle() {
-        if (!isPending) {
+        if (!hasPendingRequest) {
             applyNotices();
             if (hasClaims()) {
                 claims().forEach(claim -> claim.settle(this));
@@ -282,9 +287,9 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
             // A shared critical section does not conflict with a stale shared one, but needs a new grant.
             waiters.forEach(LockWaiter::warnOfStaleSection);
         }
-        if (!uninformed.isEmpty() && !isHeldTentatively() && isKnownInUse()) {
-            List.copyOf(uninformed).forEach(Waiter::onInUse);
-            uninformed.clear();
+        if (!uninformedWaiters.isEmpty() && !isHeldTentatively() && isKnownInUse()) {
+            List.copyOf(uninformedWaiters).forEach(Waiter::onInUse);
+            uninformedWaiters.clear();
         }
         due = clerk.setDue(this, due, nextStep().due);
         if (isBlank() && waiters.isEmpty() && !isInHook && staleSections.isEmpty() && !hasClaims()) {
@@ -304,37 +309,37 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
 
     /** Applies the recorded notices. The lock must have no pending request. */
     private void applyNotices() {
-        if (place != null && granted != null && granted.acquire() == place.number()) {
-            onGranted(place, granted.token(), granted.flag());
+        if (place != null && grantNotice != null && grantNotice.acquire() == place.number()) {
+            onGranted(place, grantNotice.token(), grantNotice.flag());
         }
-        granted = null;
+        grantNotice = null;
 
         // A release acknowledges a forced release (L23). If the client still has that grant, settle releases it.
-        if (unconfirmed != 0 && toRelease == 0) {
-            if (grant == null || grant.token > unconfirmed) {
+        if (unacknowledgedToken != 0 && tokenToRelease == 0) {
+            if (grant == null || grant.token > unacknowledgedToken) {
                 // The ended grant may belong to the queued acquire, which would then have lost its place.
-                toRelease = unconfirmed;
+                tokenToRelease = unacknowledgedToken;
                 isPlaceStale = place != null;
             }
-            unconfirmed = 0;
+            unacknowledgedToken = 0;
         }
 
-        Notice revoke = revoked;
+        Notice revoke = revokeNotice;
         if (revoke == null) {
             return;
         }
-        if (revoke.token() > released) {
+        if (revoke.token() > releasedToken) {
             boolean keepsShared = revoke.flag();
-            if (grant == null && (place != null || toRelease != 0)) {
+            if (grant == null && (place != null || tokenToRelease != 0)) {
                 return; // The revoke can concern a grant that is on its way.
             } else if (grant == null) {
                 // The client does not know about this grant, which blocks other sessions until it is released (L12).
-                toRelease = revoke.token();
+                tokenToRelease = revoke.token();
             } else if (grant.token == revoke.token() && (grant.mode == Mode.EXCLUSIVE || !keepsShared)) {
                 onWanted(grant);
             }
         }
-        revoked = null;
+        revokeNotice = null;
     }
 
     private void onGranted(Place asked, long token, boolean othersWait) {
@@ -349,7 +354,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     private void onWanted(Grant held) {
         held.onWanted(clerk.arrivals, clerk.now);
         if (held.mode == Mode.SHARED) {
-            clerk.yielding.add(this);
+            clerk.yieldingLocks.add(this);
         }
     }
 
@@ -363,7 +368,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
             return;
         }
 
-        Caching caching = held.usedWith;
+        Caching caching = held.lastCaching;
         // A session never waits for a lock that it holds (L15, L19).
         boolean mayStay = first == null && !held.isSpent && !held.isLastAcquisition && !held.isWanted;
         if (caching != null && mayStay) {
@@ -376,7 +381,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         }
 
         // The grant is being given back. This step runs again if the hook fails, but must only warn once.
-        if (isUnderStaleSection() && held.failures == 0) {
+        if (isUnderStaleSection() && held.hookFailures == 0) {
             clerk.log(
                     Level.WARNING,
                     "'" + name + "': a critical section that lost the lock is still running, "
@@ -394,7 +399,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
 
     /** Stops using the grant, and lets the next request release it. */
     void release() {
-        toRelease = heldGrant().token;
+        tokenToRelease = heldGrant().token;
         drop();
     }
 
@@ -402,11 +407,11 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         clerk.cache.endTrial(this, false);
         grant = null;
         clerk.cache.remove(this);
-        clerk.yielding.remove(this);
+        clerk.yieldingLocks.remove(this);
     }
 
     boolean isForced() {
-        return grant != null && grant.token <= forced;
+        return grant != null && grant.token <= forcedToken;
     }
 
     /** Whether this lock set's request has a place or a usable grant on this lock. */
@@ -414,21 +419,21 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         long number = waiter.number;
         return number != 0
                 && ((place != null && place.number() == number)
-                        || (grant != null && grant.acquire == number && !isForced()));
+                        || (grant != null && grant.requestNumber == number && !isForced()));
     }
 
     /** Returns the request that the lock needs next. */
     private Step nextStep() {
-        if (isPending) {
+        if (hasPendingRequest) {
             return Step.NONE;
         }
         Step step = neededStep();
         // A lock set could overtake a release and end its grant, and other requests are too rare to optimize.
-        return releasing == 0 || step == Step.ACQUIRE ? step : Step.NONE;
+        return releasingToken == 0 || step == Step.ACQUIRE ? step : Step.NONE;
     }
 
     private Step neededStep() {
-        if (toRelease != 0) {
+        if (tokenToRelease != 0) {
             return Step.RELEASE;
         }
         if (grant != null) {
@@ -469,7 +474,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     public Outbox.@Nullable Entry nextRequest(Outbox outbox) {
         due = Due.NONE;
         Step step = nextStep();
-        isPending |= step != Step.NONE;
+        hasPendingRequest |= step != Step.NONE;
         return switch (step) {
             case NONE -> null;
             case RELEASE -> requestRelease(outbox);
@@ -485,14 +490,14 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     private Outbox.Entry requestAcquire(Outbox outbox, Mode mode) {
         return outbox.number(
                 Command.acquire(name, mode == Mode.EXCLUSIVE),
-                then((number, outcome) -> onAcquire(new Place(number, mode, false), outcome)));
+                wrapHandler((number, outcome) -> onAcquire(new Place(number, mode, false), outcome)));
     }
 
     private Outbox.Entry askAgain(Place asked) {
         isPlaceStale = false;
         return new Outbox.Entry(
                 new Call.Request(asked.number(), Command.acquire(name, asked.mode() == Mode.EXCLUSIVE)),
-                then((number, outcome) -> {
+                wrapHandler((number, outcome) -> {
                     // After a rejection, the acquire may still have its place or a grant. A cancel removes either.
                     if (!outcome.isRefusal()) {
                         onAcquire(asked, outcome);
@@ -507,7 +512,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     }
 
     Outbox.Entry cancel(Outbox outbox, long acquire) {
-        return outbox.number(Command.cancel(name, acquire), then((number, outcome) -> {}));
+        return outbox.number(Command.cancel(name, acquire), wrapHandler((number, outcome) -> {}));
     }
 
     /** Builds the release or transfer. If possible, a release also requests the lock again for the first waiter. */
@@ -517,17 +522,17 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         if (transfer != null && transfer.isDue()) {
             return transfer.ask(outbox);
         }
-        long token = toRelease;
+        long token = tokenToRelease;
         LockWaiter first = front();
         Mode next = first != null && !first.isSet() && grant == null && place == null ? first.mode(this) : null;
-        if (next == null && token > forced) {
+        if (next == null && token > forcedToken) {
             return requestPlainRelease(outbox, token);
         }
         return outbox.number(
                 next == null
                         ? Command.release(name, token)
                         : Command.releaseAndRequeue(name, token, next == Mode.EXCLUSIVE),
-                then((number, outcome) -> {
+                wrapHandler((number, outcome) -> {
                     onRelease(token, outcome);
                     Outcome requeued = outcome.requeued();
                     if (next != null && requeued != null) {
@@ -538,14 +543,14 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
 
     /** Lets the next acquire follow without waiting for the answer, since a release cannot be rejected (L13). */
     private Outbox.Entry requestPlainRelease(Outbox outbox, long token) {
-        isPending = false;
-        releasing = token;
+        hasPendingRequest = false;
+        releasingToken = token;
         onReleased(token);
         return outbox.number(Command.release(name, token), (number, outcome) -> {
-            releasing = 0;
+            releasingToken = 0;
             // An acquire that has overtaken the release may have reported the grant again.
             onReleased(token);
-            clerk.touch(this);
+            clerk.markDirty(this);
         });
     }
 
@@ -556,19 +561,19 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
     }
 
     private void onReleased(long token) {
-        released = Math.max(released, token);
-        toRelease = toRelease == token ? 0 : toRelease;
+        releasedToken = Math.max(releasedToken, token);
+        tokenToRelease = tokenToRelease == token ? 0 : tokenToRelease;
     }
 
     /** Wraps the handler with the work common to all outcomes. A rejection fails all waiters. */
-    private Outbox.Handler then(Outbox.Handler handler) {
+    private Outbox.Handler wrapHandler(Outbox.Handler handler) {
         return (number, outcome) -> {
-            isPending = false;
+            hasPendingRequest = false;
             handler.onOutcome(number, outcome);
             if (outcome.isRefusal()) {
                 List.copyOf(waiters).forEach(waiter -> waiter.fail(RefusedException.of(name, outcome)));
             }
-            clerk.touch(this);
+            clerk.markDirty(this);
         };
     }
 
@@ -578,7 +583,7 @@ final class LocalLock implements Outbox.Requester, WaitCheck.Acquire {
         if (outcome.kind() == Outcome.Kind.GRANTED) {
             onGranted(asked, outcome.token(), outcome.othersWait());
         } else if (outcome.kind() == Outcome.Kind.ALREADY_HELD) {
-            toRelease = outcome.token(); // The client does not know this grant, so it does not use it.
+            tokenToRelease = outcome.token(); // The client does not know this grant, so it does not use it.
         }
         isPlaceStale &= place != null;
     }

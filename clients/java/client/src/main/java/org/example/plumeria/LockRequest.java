@@ -18,14 +18,14 @@ public final class LockRequest extends Request<Guard> {
     private final SortedMap<String, Mode> locks;
     private final Caching caching;
     private final @Nullable Duration maxHold;
-    private final @Nullable Presented ticket;
+    private final @Nullable TicketOption ticket;
     /** Null unless this is a job. */
     private @Nullable Looks looks;
 
     /** A ticket, and whether to wait for the lock if the ticket is spent. */
-    record Presented(Ticket content, boolean waits) {}
+    record TicketOption(Ticket content, boolean waits) {}
 
-    LockRequest(Clerk clerk, String name, Mode mode, @Nullable Presented ticket) {
+    LockRequest(Clerk clerk, String name, Mode mode, @Nullable TicketOption ticket) {
         this(clerk, new TreeMap<>(Names.ORDER), clerk.settings.caching(), null, 0, ticket);
         locks.put(Names.check(name), Objects.requireNonNull(mode, "mode"));
     }
@@ -36,7 +36,7 @@ public final class LockRequest extends Request<Guard> {
             Caching caching,
             @Nullable Duration maxHold,
             long outageGrace,
-            @Nullable Presented ticket) {
+            @Nullable TicketOption ticket) {
         super(clerk, outageGrace);
         this.ticket = ticket;
         this.locks = locks;
@@ -85,7 +85,7 @@ public final class LockRequest extends Request<Guard> {
             throw new IllegalArgumentException("the ticket is for another lock ('" + parsed.name + "', not '"
                     + String.join(", ", locks.keySet()) + "')");
         }
-        return copy(locks, caching, maxHold, outageGrace, new Presented(parsed, true));
+        return copy(locks, caching, maxHold, outageGrace, new TicketOption(parsed, true));
     }
 
     /**
@@ -121,7 +121,7 @@ public final class LockRequest extends Request<Guard> {
      * @return a new request
      */
     public LockRequest outageGrace(Duration grace) {
-        return copy(locks, caching, maxHold, OutageGrace.checked(grace), ticket);
+        return copy(locks, caching, maxHold, OutageGrace.validatedNanos(grace), ticket);
     }
 
     /**
@@ -141,7 +141,7 @@ public final class LockRequest extends Request<Guard> {
             Caching caching,
             @Nullable Duration maxHold,
             long outageGrace,
-            @Nullable Presented ticket) {
+            @Nullable TicketOption ticket) {
         LockRequest request = new LockRequest(clerk, locks, caching, maxHold, outageGrace, ticket);
         request.allowed = allowed;
         return request;

@@ -18,7 +18,7 @@ import org.jspecify.annotations.Nullable;
  * (L19).
  */
 sealed class LockWaiter extends Waiter<Guard> permits Claim {
-    private static final String STUCK =
+    private static final String STUCK_MESSAGE =
             "gave up waiting for a critical section in this client that lost the lock but is still running "
                     + "(possible deadlock). Make that critical section stop when the lock is lost, "
                     + "and retry from outside it, or set a timeout to wait longer";
@@ -138,7 +138,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
 
     private void failIfStuck() {
         if (locks.stream().anyMatch(lock -> !lock.staleSections.isEmpty())) {
-            fail(new InUseException(name, STUCK));
+            fail(new InUseException(name, STUCK_MESSAGE));
         }
     }
 
@@ -147,8 +147,8 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         modes.keySet().forEach(wanted -> locks.add(clerk.lock(wanted)));
         for (LocalLock lock : locks) {
             lock.waiters.add(this);
-            lock.uninformed.add(this);
-            clerk.touch(lock);
+            lock.uninformedWaiters.add(this);
+            clerk.markDirty(lock);
         }
         if (isTry && locks.stream().anyMatch(this::hasUserThatFailsTry)) {
             fail(inUse());
@@ -200,7 +200,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
     @Override
     void onInUse() {
         if (isSet() && !isKnownInUse) {
-            locks.forEach(clerk::touch);
+            locks.forEach(clerk::markDirty);
         }
         if (inquiry != null && !isKnownInUse) {
             inquiry.onQueued();
@@ -225,21 +225,21 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         clerk.sections.forget(this);
         for (LocalLock lock : locks) {
             lock.waiters.remove(this);
-            lock.uninformed.remove(this);
-            clerk.touch(lock);
+            lock.uninformedWaiters.remove(this);
+            clerk.markDirty(lock);
         }
     }
 
     /** Starts the acquisition if all grants allow it, and returns whether it started. */
     boolean tryStart() {
         for (LocalLock lock : locks) {
-            if (!lock.admits(mode(lock), caching) || (isSet() && lock.heldGrant().acquire != number)) {
+            if (!lock.admits(mode(lock), caching) || (isSet() && lock.heldGrant().requestNumber != number)) {
                 return false;
             }
         }
         for (LocalLock lock : locks) {
             lock.onStarted(caching);
-            lock.heldGrant().waited = clerk.now - began;
+            lock.heldGrant().waitTime = clerk.now - startedAt;
         }
         if (inquiry != null) {
             inquiry.onAcquired();
@@ -268,12 +268,12 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
     }
 
     Outbox.Entry requestSet(Outbox outbox) {
-        locks.forEach(lock -> lock.isPending = true);
+        locks.forEach(lock -> lock.hasPendingRequest = true);
         Outbox.Entry entry = outbox.number(Command.acquireAll(wanted()), (asked, outcome) -> {
             for (LocalLock lock : locks) {
-                lock.isPending = false;
+                lock.hasPendingRequest = false;
                 lock.onAcquire(new LocalLock.Place(asked, mode(lock), true), outcome);
-                clerk.touch(lock);
+                clerk.markDirty(lock);
             }
             if (outcome.isRefusal()) {
                 fail(RefusedException.of(name, outcome));
@@ -293,6 +293,6 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
      */
     void abandonSetRequest() {
         number = 0;
-        locks.forEach(clerk::touch);
+        locks.forEach(clerk::markDirty);
     }
 }

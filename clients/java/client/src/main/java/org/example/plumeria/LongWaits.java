@@ -8,7 +8,7 @@ import org.jspecify.annotations.Nullable;
 
 /** Logs calls that have waited for 5 s (C15). One timer serves all waiters, so a short wait costs almost nothing. */
 final class LongWaits {
-    private static final long LONG = 5 * Clerk.SECOND;
+    private static final long THRESHOLD = 5 * Clerk.SECOND;
     /** Minimum interval between log lines. */
     private static final long LINE_INTERVAL = 10 * Clerk.SECOND;
     /** Minimum interval between checks, since each one iterates over all earlier waiters. */
@@ -18,9 +18,9 @@ final class LongWaits {
 
     private final Clerk clerk;
     /** Names that were logged and have not been acquired since, oldest first. */
-    private final SequencedSet<String> logged = new LinkedHashSet<>();
+    private final SequencedSet<String> loggedNames = new LinkedHashSet<>();
     /** Arrival number of the last waiter that a check found to have waited too long. */
-    private long checked;
+    private long lastCheckedArrival;
     /** Monotonic time after which another line may be logged. */
     private long nextLine;
 
@@ -32,13 +32,13 @@ final class LongWaits {
 
     void onWait() {
         if (timer == null) {
-            timer = clerk.after(LONG, this::check);
+            timer = clerk.after(THRESHOLD, this::check);
         }
     }
 
     void onObtained(Collection<String> names) {
-        if (!logged.isEmpty()) {
-            names.forEach(logged::remove);
+        if (!loggedNames.isEmpty()) {
+            names.forEach(loggedNames::remove);
         }
     }
 
@@ -51,13 +51,13 @@ final class LongWaits {
     private void check() {
         timer = null;
         for (Waiter<?> waiter : clerk.waiters) {
-            long left = waiter.began + LONG - clerk.now;
+            long left = waiter.startedAt + THRESHOLD - clerk.now;
             if (left > 0) {
                 timer = clerk.after(Math.max(left, CHECK_INTERVAL), this::check);
                 return;
-            } else if (waiter.arrival > checked) {
-                checked = waiter.arrival;
-                if (clerk.now >= nextLine && logged.add(waiter.name)) {
+            } else if (waiter.arrival > lastCheckedArrival) {
+                lastCheckedArrival = waiter.arrival;
+                if (clerk.now >= nextLine && loggedNames.add(waiter.name)) {
                     log(waiter);
                 }
             }
@@ -67,8 +67,8 @@ final class LongWaits {
     /** For a lock set, the line mentions a lock that this client holds, if there is one. */
     private void log(Waiter<?> waiter) {
         nextLine = clerk.now + LINE_INTERVAL;
-        if (logged.size() > NAMES_MAX) {
-            logged.removeFirst();
+        if (loggedNames.size() > NAMES_MAX) {
+            loggedNames.removeFirst();
         }
         String held = waiter.names().stream()
                 .filter(name -> isHeld(name, waiter instanceof PermitWaiter))

@@ -16,17 +16,17 @@ final class Mistakes {
      * Unless it is strict, a client examines only its first fenced transactions, and then one per interval
      * (spec/fence.sql).
      */
-    private static final int EXAMINED_FIRST = 100;
+    private static final int INITIAL_CHECKS = 100;
 
-    private static final int EXAMINED_INTERVAL = 101;
+    private static final int CHECK_INTERVAL = 101;
     /** Minimum interval between identical warnings about the same lock. */
     private static final long WARNING_INTERVAL = 60 * Clerk.SECOND;
     /** Beyond this many warnings, the client forgets the oldest one and may repeat it early. */
     private static final int REMEMBERED_MAX = 1000;
 
-    private static final String UNUSED =
+    private static final String NO_TABLE_MESSAGE =
             "the fenced transaction did not access any table, so the fence protected nothing. Run your statements on the connection passed to your callback (with Spring, use FencedTransactions). If this is intended, add .allow(Warning.NO_TABLE) to the request";
-    private static final String EARLY_RELEASE =
+    private static final String EARLY_RELEASE_MESSAGE =
             "the lock is released before the surrounding transaction commits, so the next holder can miss its writes. Acquire the lock outside the @Transactional method, or use FencedTransactions. If you set an order in @EnableTransactionManagement, @EnableSchedulerLock needs a lower one. If the lock does not protect this transaction, add .allow(Warning.RELEASE_BEFORE_COMMIT) to the request, Lock or job, or call it on a ShedLock task's guard";
 
     private static final @Nullable TransactionProbe PROBE = ServiceLoader.load(
@@ -38,7 +38,7 @@ final class Mistakes {
     /** Monotonic time after which each line may be logged again, oldest first. */
     private final SequencedMap<String, Long> nextWarning = new LinkedHashMap<>();
 
-    private final AtomicLong blocks = new AtomicLong();
+    private final AtomicLong transactionCount = new AtomicLong();
 
     Mistakes(Clerk clerk) {
         this.clerk = clerk;
@@ -47,14 +47,14 @@ final class Mistakes {
     /** Throws if an exclusive critical section on this thread is certain to end before its transaction commits. */
     static void beforeCriticalSection(String name) {
         if (PROBE != null && PROBE.commitsAfterCaller()) {
-            throw new FenceException(name, EARLY_RELEASE);
+            throw new FenceException(name, EARLY_RELEASE_MESSAGE);
         }
     }
 
     /** Throws if the transaction on this thread could roll back after a job has recorded its success. */
     static void beforeJob(String name) {
         if (PROBE != null && PROBE.mayCommit()) {
-            throw new FenceException(name, EARLY_RELEASE);
+            throw new FenceException(name, EARLY_RELEASE_MESSAGE);
         }
     }
 
@@ -66,7 +66,7 @@ final class Mistakes {
                 && hold.grants.stream().anyMatch(grant -> grant.mode == Mode.EXCLUSIVE)) {
             String name = hold.name;
             PROBE.beforeCommit(() -> {
-                throw new FenceException(name, EARLY_RELEASE);
+                throw new FenceException(name, EARLY_RELEASE_MESSAGE);
             });
         }
     }
@@ -76,8 +76,8 @@ final class Mistakes {
         if (hold.allows(Warning.NO_TABLE) || hold.belongsToHook()) {
             return -1;
         }
-        long number = blocks.incrementAndGet();
-        boolean isSampled = number <= EXAMINED_FIRST || number % EXAMINED_INTERVAL == 0;
+        long number = transactionCount.incrementAndGet();
+        boolean isSampled = number <= INITIAL_CHECKS || number % CHECK_INTERVAL == 0;
         if (db.dialect == Dialect.SQLITE || !(isSampled || clerk.settings.isStrict())) {
             return -1;
         } else if (db.dialect == Dialect.POSTGRESQL && PROBE != null && PROBE.isOfTest()) {
@@ -103,13 +103,13 @@ final class Mistakes {
         // The check can give false positives and only samples fenced transactions, so it must not fail an application
         // in production.
         if (clerk.settings.isStrict()) {
-            throw new FenceException(name, UNUSED);
+            throw new FenceException(name, NO_TABLE_MESSAGE);
         }
         warnOfUnusedTransaction(name);
     }
 
     private synchronized void warnOfUnusedTransaction(String name) {
-        String line = "'" + name + "': " + UNUSED;
+        String line = "'" + name + "': " + NO_TABLE_MESSAGE;
         if (Clerk.mono() >= nextWarning.getOrDefault(line, 0L)) {
             nextWarning.putLast(line, Clerk.mono() + WARNING_INTERVAL);
             if (nextWarning.size() > REMEMBERED_MAX) {

@@ -23,7 +23,7 @@ final class Opener {
     /** A nonce, and the lease measured from when it was first sent (L3). */
     private record Opening(BigInteger nonce, Lease lease) {}
 
-    private record Sent(Opening opening, Call<Opened> call, long id) {
+    private record SentOpen(Opening opening, Call<Opened> call, long id) {
         byte[] frame() {
             return call.frame(id);
         }
@@ -34,9 +34,9 @@ final class Opener {
     /**
      * The highest token seen before the search. A late attempt must not compare the new session with its own tokens.
      */
-    private final long seen;
+    private final long greatestTokenSeen;
     /** Requests that were sent along with a hello, kept until a greeting picks them up. */
-    private final Map<Connection, Sent> early = new ConcurrentHashMap<>();
+    private final Map<Connection, SentOpen> earlyRequests = new ConcurrentHashMap<>();
 
     private @Nullable Opening opening;
     /** Why the client rejected its last new session, or null. */
@@ -46,7 +46,7 @@ final class Opener {
     Opener(Clerk clerk) {
         this.clerk = clerk;
         settings = clerk.settings;
-        seen = clerk.greatestToken;
+        greatestTokenSeen = clerk.greatestToken;
     }
 
     /** Returns a new session, which its first link attaches. */
@@ -56,7 +56,7 @@ final class Opener {
         if (refused != null && !clerk.get(this::hasCaller)) {
             throw new IOException(refused);
         }
-        Sent sent = early.remove(connection);
+        SentOpen sent = earlyRequests.remove(connection);
         // Any other call on the connection will have skipped past the early answer.
         if (sent == null || !connection.isLatestCall(sent.id)) {
             sent = prepare(connection);
@@ -80,13 +80,13 @@ final class Opener {
         if (!clerk.keeper.route.cluster.equals(Connection.NO_CLUSTER)) {
             return new byte[0];
         }
-        Sent sent = prepare(connection);
-        early.keySet().removeIf(earlier -> !earlier.isOpen());
-        early.put(connection, sent);
+        SentOpen sent = prepare(connection);
+        earlyRequests.keySet().removeIf(earlier -> !earlier.isOpen());
+        earlyRequests.put(connection, sent);
         return sent.frame();
     }
 
-    private Sent prepare(Connection connection) {
+    private SentOpen prepare(Connection connection) {
         String host = hostName();
         Opening own = nextOpening();
         Call<Opened> call = Call.open(
@@ -96,12 +96,12 @@ final class Opener {
                 host,
                 ProcessHandle.current().pid(),
                 settings.lockDelay().toMillis());
-        return new Sent(own, call, connection.nextId());
+        return new SentOpen(own, call, connection.nextId());
     }
 
     private boolean hasCaller() {
         return !clerk.waiters.isEmpty()
-                || !clerk.connecting.stream().allMatch(Promise::isDone)
+                || !clerk.sessionWaiters.stream().allMatch(Promise::isDone)
                 || clerk.queries.size() > 0;
     }
 
@@ -109,7 +109,7 @@ final class Opener {
     private synchronized Opening nextOpening() {
         if (opening == null || Clerk.mono() - opening.lease.startMono() > opening.lease.length() / 2) {
             opening = new Opening(
-                    new BigInteger(128, Keeper.SECRETS),
+                    new BigInteger(128, Keeper.SECURE_RANDOM),
                     clerk.get(() -> new Lease(settings.lease().toNanos(), clerk.now, clerk.wall, 0)));
         }
         return opening;
@@ -121,12 +121,12 @@ final class Opener {
 
     /** Session ids and tokens come from one counter, so a new session shows whether the cluster has lost data (C4). */
     private void rejectTokenRegression(Connection connection, long session) throws IOException {
-        if (session > seen) {
+        if (session > greatestTokenSeen) {
             return;
         }
         String reason = "the cluster has lost data: its latest fencing token is " + session
-                + ", but this client has seen " + seen
-                + "; restore the cluster with 'lock-server restore --token-floor " + seen
+                + ", but this client has seen " + greatestTokenSeen
+                + "; restore the cluster with 'lock-server restore --token-floor " + greatestTokenSeen
                 + "', or restart this program";
         regression = reason;
         discardNonce();

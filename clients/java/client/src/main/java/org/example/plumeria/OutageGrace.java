@@ -22,11 +22,11 @@ import org.jspecify.annotations.Nullable;
 final class OutageGrace {
     private static final Duration MAX = Duration.ofHours(24);
 
-    private static final String OVER =
+    private static final String EXPIRED_MESSAGE =
             "its lease could not be renewed within its outage grace period; stop the work and reacquire the lock";
-    private static final String INCOMPLETE =
+    private static final String INCOMPLETE_MESSAGE =
             "the work may be incomplete, because the application saw the lock as invalid during an outage; next time, call confirm() before continuing";
-    private static final String UNCONFIRMED =
+    private static final String UNCONFIRMED_MESSAGE =
             "it was released while it was suspended by an outage, so the work may not have been protected; next time, call confirm() before releasing it";
 
     /** Whether the application has seen the hold suspended, and has not confirmed it since. */
@@ -34,7 +34,7 @@ final class OutageGrace {
     /** How many times the application has confirmed the hold after seeing it suspended. */
     final AtomicLong confirmations = new AtomicLong();
     /** The message for {@link Loss#LEASE_ENDED}. */
-    volatile String cause = OVER;
+    volatile String cause = EXPIRED_MESSAGE;
 
     private final HoldState hold;
     private final Clerk clerk;
@@ -53,7 +53,7 @@ final class OutageGrace {
         clerk = hold.clerk;
     }
 
-    static long checked(Duration grace) {
+    static long validatedNanos(Duration grace) {
         Duration least = grace.isZero() ? Duration.ZERO : Duration.ofSeconds(1);
         return Durations.between("outageGrace", grace, least, MAX).toNanos();
     }
@@ -121,12 +121,12 @@ final class OutageGrace {
     /**
      * Waits outside a step until the hold is valid. Only a call by the application makes up for having seen it invalid.
      */
-    void confirm(boolean isOfProgram, long timeout) throws InterruptedException {
+    void confirm(boolean isFromApplication, long timeout) throws InterruptedException {
         long began = Clerk.mono();
         while (!hold.isValid() || wasSeenInvalid) {
             Optional<Promise<Boolean>> wait = clerk.get(() -> {
                 hold.checkNotLost("");
-                if (wasSeenInvalid && !isOfProgram) {
+                if (wasSeenInvalid && !isFromApplication) {
                     throw incomplete();
                 }
                 if (wasSeenInvalid && !isSuspended()) {
@@ -146,7 +146,7 @@ final class OutageGrace {
     }
 
     LockLostException incomplete() {
-        return LockLostException.inOutage(hold.name, INCOMPLETE);
+        return LockLostException.inOutage(hold.name, INCOMPLETE_MESSAGE);
     }
 
     /** Records that the work succeeded. If this returns a suspension, wait for it to end and call this again. */
@@ -174,7 +174,7 @@ final class OutageGrace {
     /** Marks a hold as lost if it is released without being confirmed. Other shared users can still join its grants. */
     void onRelease() {
         if (isSuspended() || wasSeenInvalid) {
-            cause = wasSeenInvalid ? INCOMPLETE : UNCONFIRMED;
+            cause = wasSeenInvalid ? INCOMPLETE_MESSAGE : UNCONFIRMED_MESSAGE;
             hold.loss = Loss.LEASE_ENDED;
             hold.grants.forEach(grant -> grant.isLastAcquisition = true);
         }

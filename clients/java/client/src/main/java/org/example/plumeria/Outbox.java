@@ -62,11 +62,11 @@ final class Outbox {
 
     private final Map<Due, SequencedSet<Requester>> due = new EnumMap<>(Due.class);
     /** Requests whose submission was rejected, or whose connection was closed. */
-    final Queue<Entry> again = new ArrayDeque<>();
+    final Queue<Entry> resendQueue = new ArrayDeque<>();
     /** The numbered requests, starting at the floor. */
     private final Queue<Entry> window = new ArrayDeque<>();
 
-    private long last;
+    private long lastNumber;
 
     void move(Requester requester, Due from, Due to) {
         requesters(from).remove(requester);
@@ -88,7 +88,7 @@ final class Outbox {
     void onOutcome(Entry entry, Outcome outcome) {
         if (outcome.kind() == Outcome.Kind.LIMIT_REACHED && entry.request.command().onlyFrees) {
             // A full cluster has a small window, but the floor cannot pass this request, so the window will reach it.
-            again.add(entry);
+            resendQueue.add(entry);
         } else {
             entry.isAnswered = true;
             entry.handler.onOutcome(entry.request.number(), outcome);
@@ -96,7 +96,7 @@ final class Outbox {
     }
 
     Entry number(Command command, Handler handler) {
-        Entry entry = new Entry(new Call.Request(++last, command), handler);
+        Entry entry = new Entry(new Call.Request(++lastNumber, command), handler);
         window.add(entry);
         return entry;
     }
@@ -106,18 +106,18 @@ final class Outbox {
         while (!window.isEmpty() && window.element().isAnswered) {
             window.remove();
         }
-        return last + 1 - window.size();
+        return lastNumber + 1 - window.size();
     }
 
     /** Returns the requests for the next submission. */
     @SuppressWarnings("MixedMutabilityReturnType") // Nobody changes an empty batch.
     List<Entry> take() {
-        if (again.isEmpty() && !hasDue()) {
+        if (resendQueue.isEmpty() && !hasDue()) {
             return List.of();
         }
         List<Entry> batch = new ArrayList<>();
-        while (batch.size() < SUBMISSION_MAX && !again.isEmpty()) {
-            Entry entry = again.remove();
+        while (batch.size() < SUBMISSION_MAX && !resendQueue.isEmpty()) {
+            Entry entry = resendQueue.remove();
             Entry next = entry.handler.repeat(entry, this);
             entry.isAnswered |= next != entry;
             batch.add(next);
@@ -131,7 +131,7 @@ final class Outbox {
 
     private void fill(List<Entry> batch, SequencedSet<Requester> from, int most) {
         int end = Math.min(batch.size() + most, SUBMISSION_MAX);
-        while (batch.size() < end && !from.isEmpty() && last + 1 < floor() + WINDOW) {
+        while (batch.size() < end && !from.isEmpty() && lastNumber + 1 < floor() + WINDOW) {
             Entry entry = from.removeFirst().nextRequest(this);
             if (entry != null) {
                 batch.add(entry);

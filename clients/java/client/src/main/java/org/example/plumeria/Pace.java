@@ -6,7 +6,7 @@ package org.example.plumeria;
  */
 final class Pace {
     /** Maximum renewal interval for a waiting session. Renewals reveal whether a notice was lost. */
-    private static final long WAITING_RENEWAL = 3 * Clerk.SECOND;
+    private static final long WAITING_RENEWAL_INTERVAL = 3 * Clerk.SECOND;
     /** A session opens its spare connections at this age, or after a fifth of its lease if that is sooner. */
     private static final long FIRST_UPKEEP_MAX = 3 * Clerk.SECOND;
     /**
@@ -29,7 +29,7 @@ final class Pace {
      */
     private static final long DIAL_POSTPONEMENT_WITHOUT_SESSION = 7500 * Clerk.MS;
     /** How long to wait for a welcome, capped at half the lease, since a firewall may have dropped the connection. */
-    private static final long WELCOME_MAX = 10 * Clerk.SECOND;
+    private static final long WELCOME_WAIT_MAX = 10 * Clerk.SECOND;
     /** Timeout for an answer that may be late. A lightly loaded cluster replaces a silent primary in less time. */
     static final long LATE_ANSWER_TIMEOUT = 500 * Clerk.MS;
     /**
@@ -40,15 +40,15 @@ final class Pace {
 
     private static final long SUSPICION_TIMEOUT_MIN = 100 * Clerk.MS;
     /** The weight of each answer in the average response time is the reciprocal of this number. */
-    private static final int AVERAGED_ANSWERS = 8;
+    private static final int AVERAGED_SAMPLES = 8;
     /** Longer waits are capped at this value, or a single stall would delay the next failover by seconds. */
-    private static final long USUAL_ANSWER_MAX = Clerk.SECOND;
+    private static final long RESPONSE_SAMPLE_MAX = Clerk.SECOND;
     /** Maximum extra wait for that answer before a search starts, not counting the spread. */
     private static final long SEARCH_DELAY_MAX = 100 * Clerk.MS;
     /** Initial pause before a search retries. It doubles each time, up to a second. */
     private static final long RETRY_PAUSE_MIN = 25 * Clerk.MS;
     /** Minimum time without an answer before a client that is waiting for or caching a lock sends a probe. */
-    private static final long PROBE_MIN = 250 * Clerk.MS;
+    private static final long PROBE_DELAY_MIN = 250 * Clerk.MS;
     /** Number of connections per 1 ms of spread that a primary announces. */
     private static final int CONNECTIONS_PER_MS = 6;
 
@@ -58,15 +58,15 @@ final class Pace {
     /** The primary's slowest recent response to a keep-alive. */
     private long answerTime;
     /** Moving average of the current member's response time for submissions. */
-    private long usualAnswer;
+    private long averageSubmitTime;
     /** The same for status calls, which need no commit. */
-    private long usualStatus;
+    private long averageStatusTime;
     /** How long a member needs to take over all clients (L32). */
-    private long announced;
+    private long announcedSpread;
     /** The same time, capped at a fifth of the lease. */
     long spread;
     /** Duration of the last successful dial. */
-    private long lastDial;
+    private long lastDialDuration;
     /** Tests add this to every timeout, so that a slow host does not look like an outage. */
     long extraTimeout;
 
@@ -95,7 +95,7 @@ final class Pace {
 
     /** The interval is never shorter for a slow primary than for a fast one. */
     long renewalInterval(boolean isWaiting, boolean isUnanswered) {
-        return isWaiting && !isUnanswered ? Math.min(lease / 5, WAITING_RENEWAL) : lease / 5;
+        return isWaiting && !isUnanswered ? Math.min(lease / 5, WAITING_RENEWAL_INTERVAL) : lease / 5;
     }
 
     /** Time after which the answer to a keep-alive is due. */
@@ -104,38 +104,38 @@ final class Pace {
     }
 
     void onAnswered(long took) {
-        usualAnswer = movingAverage(usualAnswer, took);
+        averageSubmitTime = movingAverage(averageSubmitTime, took);
     }
 
     void onStatus(long took) {
-        usualStatus = movingAverage(usualStatus, took);
+        averageStatusTime = movingAverage(averageStatusTime, took);
     }
 
     private static long movingAverage(long usual, long took) {
-        return (usual * (AVERAGED_ANSWERS - 1) + Math.min(took, USUAL_ANSWER_MAX)) / AVERAGED_ANSWERS;
+        return (usual * (AVERAGED_SAMPLES - 1) + Math.min(took, RESPONSE_SAMPLE_MAX)) / AVERAGED_SAMPLES;
     }
 
     long suspicionTimeout() {
-        return Math.max(SUSPICION_TIMEOUT_MIN, SUSPICION_FACTOR * Math.max(usualAnswer, usualStatus));
+        return Math.max(SUSPICION_TIMEOUT_MIN, SUSPICION_FACTOR * Math.max(averageSubmitTime, averageStatusTime));
     }
 
-    long searchDelay(double lot) {
-        return jitter(SEARCH_DELAY_MAX, lot);
+    long searchDelay(double fraction) {
+        return jitter(SEARCH_DELAY_MAX, fraction);
     }
 
     /** The pause after this many rejections or rounds. A session must find the primary before its lease expires. */
-    long retryPause(int count, double lot, boolean hasSession) {
+    long retryPause(int count, double fraction, boolean hasSession) {
         long limit = hasSession ? Math.min(lease / 10, Clerk.SECOND) : Clerk.SECOND;
-        return jitter(exponentialBackoff(RETRY_PAUSE_MIN, count - 1, limit), lot);
+        return jitter(exponentialBackoff(RETRY_PAUSE_MIN, count - 1, limit), fraction);
     }
 
     /**
-     * Returns half the time, plus a fraction of the other half and of the spread. The lot is that fraction, a random
+     * Returns half the time, plus a fraction of the other half and of the spread. The fraction is a random
      * number from 0 to 1.
      */
-    private long jitter(long time, double lot) {
+    private long jitter(long time, double fraction) {
         long half = time / 2;
-        return half + (long) (lot * (half + spread));
+        return half + (long) (fraction * (half + spread));
     }
 
     /** How long after a reconnect the members are busy with all the other reconnecting clients. */
@@ -145,12 +145,12 @@ final class Pace {
 
     /** Time without an answer before a probe is sent: 1 ms for each connection to the primary. */
     long probeInterval(boolean hasTls) {
-        return Math.max(PROBE_MIN, announced * (hasTls ? TLS_CONNECTIONS_PER_MS : CONNECTIONS_PER_MS));
+        return Math.max(PROBE_DELAY_MIN, announcedSpread * (hasTls ? TLS_CONNECTIONS_PER_MS : CONNECTIONS_PER_MS));
     }
 
     /** Time after which the answer to a status call is due. */
     long statusSlack(boolean hasTls) {
-        return probeInterval(hasTls) - PROBE_MIN;
+        return probeInterval(hasTls) - PROBE_DELAY_MIN;
     }
 
     /**
@@ -159,16 +159,16 @@ final class Pace {
      */
     long dialTimeout(int addresses, int silences) {
         int doublings = (silences + 1) % (addresses + 1) == 0 ? silences / addresses : 0;
-        long first = Math.max(Math.min(lease / Math.max(5, addresses + 2), Clerk.SECOND), 2 * lastDial);
+        long first = Math.max(Math.min(lease / Math.max(5, addresses + 2), Clerk.SECOND), 2 * lastDialDuration);
         return exponentialBackoff(first, doublings, Math.clamp(lease / 3, Clerk.SECOND, 8 * Clerk.SECOND)) + spread;
     }
 
     void onDialled(long took) {
-        lastDial = took;
+        lastDialDuration = took;
     }
 
     long welcomeTimeout() {
-        return Math.min(lease / 2, WELCOME_MAX);
+        return Math.min(lease / 2, WELCOME_WAIT_MAX);
     }
 
     /**
@@ -194,9 +194,9 @@ final class Pace {
     }
 
     /** How old a link must be before the client opens its spare connections. A short job will have finished by then. */
-    long firstUpkeepAge(boolean isReconnect, double lot) {
+    long firstUpkeepAge(boolean isReconnect, double fraction) {
         long least = isReconnect ? UPKEEP_AFTER_RECONNECT : Math.min(lease / 5, FIRST_UPKEEP_MAX);
-        return least + (long) (lot * SPARE_DELAY_FACTOR * (double) announced);
+        return least + (long) (fraction * SPARE_DELAY_FACTOR * (double) announcedSpread);
     }
 
     /** The pause after this many attempts in one view have left a member without a spare connection. */
@@ -212,13 +212,13 @@ final class Pace {
     /** The measurements decay slowly, because a new primary has few connections at first. */
     void onRenewed(long took, long spreadMs) {
         answerTime = Math.max(took, answerTime / 4 * 3);
-        announced = Math.max(spreadMs * Clerk.MS, announced / 4 * 3);
-        spread = Math.min(announced, lease / 5);
+        announcedSpread = Math.max(spreadMs * Clerk.MS, announcedSpread / 4 * 3);
+        spread = Math.min(announcedSpread, lease / 5);
     }
 
     void onConnected() {
-        usualAnswer = 0;
-        usualStatus = 0;
+        averageSubmitTime = 0;
+        averageStatusTime = 0;
     }
 
     static long exponentialBackoff(long first, int times, long limit) {

@@ -26,11 +26,11 @@ final class PendingTries {
      */
     private final Map<String, Map<Demand, Set<Waiter<?>>>> tries = new HashMap<>();
     /** Total weight of each semaphore's valid permits. No value is 0. */
-    private final Map<String, Long> taken = new HashMap<>();
+    private final Map<String, Long> heldWeights = new HashMap<>();
 
     void addTaken(String name, long weight) {
-        taken.merge(name, weight, Long::sum);
-        taken.remove(name, 0L);
+        heldWeights.merge(name, weight, Long::sum);
+        heldWeights.remove(name, 0L);
     }
 
     void add(Waiter<?> waiter) {
@@ -84,7 +84,7 @@ final class PendingTries {
 
     /** Fails the try-acquires that do not fit alongside the client's valid permits. */
     private void failSemaphoreTries(String name) {
-        long weight = taken.getOrDefault(name, 0L);
+        long weight = heldWeights.getOrDefault(name, 0L);
         for (Demand demand : List.copyOf(tries.getOrDefault(name, Map.of()).keySet())) {
             if (demand instanceof OfPermit(long room) && weight > room) {
                 of(name, demand).forEach(waiter -> waiter.fail(waiter.inUse()));

@@ -18,8 +18,8 @@ import org.jspecify.annotations.Nullable;
  */
 final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, WaitCheck.Acquire {
     private final Semaphore semaphore;
-    /** See {@link Clerk#permitLines}. */
-    private boolean isInLine;
+    /** See {@link Clerk#permitQueues}. */
+    private boolean isInQueue;
     /** Number of the acquire, or 0 if the primary knows nothing of this permit. */
     private long number;
 
@@ -30,7 +30,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
     private boolean mustRelease;
 
     private boolean isHeld;
-    private boolean isPending;
+    private boolean hasPendingRequest;
     Due due = Due.NONE;
 
     PermitWaiter(Semaphore semaphore, @Nullable Duration maxHold) {
@@ -40,7 +40,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
 
     @Override
     void join() {
-        if (isTry && clerk.permitLines.containsKey(name)) {
+        if (isTry && clerk.permitQueues.containsKey(name)) {
             enterQueue();
         }
         clerk.permits.add(this);
@@ -56,17 +56,17 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
     }
 
     private void enterQueue() {
-        isInLine = true;
-        clerk.permitLines.computeIfAbsent(name, _ -> new LinkedHashSet<>()).add(this);
+        isInQueue = true;
+        clerk.permitQueues.computeIfAbsent(name, _ -> new LinkedHashSet<>()).add(this);
     }
 
     /** Also starts the try-acquires that no longer have a release ahead of them. */
     private void leaveQueue() {
-        if (!isInLine) {
+        if (!isInQueue) {
             return;
         }
-        isInLine = false;
-        SequencedSet<PermitWaiter> line = Objects.requireNonNull(clerk.permitLines.get(name));
+        isInQueue = false;
+        SequencedSet<PermitWaiter> line = Objects.requireNonNull(clerk.permitQueues.get(name));
         line.remove(this);
         while (!line.isEmpty()) {
             PermitWaiter first = line.getFirst();
@@ -74,10 +74,10 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
                 return;
             }
             line.remove(first);
-            first.isInLine = false;
+            first.isInQueue = false;
             first.settle();
         }
-        clerk.permitLines.remove(name);
+        clerk.permitQueues.remove(name);
     }
 
     @Override
@@ -111,7 +111,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
 
     void onSessionEnded() {
         number = token = 0;
-        isPending = mustRelease = false;
+        hasPendingRequest = mustRelease = false;
         due = Due.NONE;
         settle();
     }
@@ -129,7 +129,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
     }
 
     void settle() {
-        if (isPending) {
+        if (hasPendingRequest) {
             return;
         }
         if (token != 0 && !mustRelease && clerk.isLive && !result.isDone()) {
@@ -146,7 +146,8 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
     }
 
     private boolean needsRequest() {
-        return !isPending && (number == 0 ? !result.isDone() && !isInLine : mustRelease || (token == 0 && isStale));
+        return !hasPendingRequest
+                && (number == 0 ? !result.isDone() && !isInQueue : mustRelease || (token == 0 && isStale));
     }
 
     @Override
@@ -155,7 +156,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
         if (!needsRequest()) {
             return null;
         }
-        isPending = true;
+        hasPendingRequest = true;
         isStale = false;
         if (number != 0 && mustRelease) {
             return outbox.number(Command.releasePermit(name, number), this::onReleased);
@@ -171,7 +172,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
     }
 
     private void onAcquired(long asked, Outcome outcome) {
-        isPending = false;
+        hasPendingRequest = false;
         switch (outcome.kind()) {
             case PERMIT_GRANTED -> {
                 token = outcome.token();
@@ -190,7 +191,7 @@ final class PermitWaiter extends Waiter<Permit> implements Outbox.Requester, Wai
     }
 
     private void onReleased(long asked, Outcome outcome) {
-        isPending = false;
+        hasPendingRequest = false;
         forget();
         settle();
     }

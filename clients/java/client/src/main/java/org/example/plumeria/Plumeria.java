@@ -132,7 +132,7 @@ public final class Plumeria implements AutoCloseable {
      */
     public LockRequest requestClaim(String ticket) {
         Ticket parsed = Ticket.parse(ticket);
-        return new LockRequest(clerk, parsed.name, Mode.EXCLUSIVE, new LockRequest.Presented(parsed, false));
+        return new LockRequest(clerk, parsed.name, Mode.EXCLUSIVE, new LockRequest.TicketOption(parsed, false));
     }
 
     /**
@@ -323,12 +323,12 @@ public final class Plumeria implements AutoCloseable {
             if (clerk.isLive) {
                 ready.complete(true);
             }
-            clerk.connecting.add(ready);
+            clerk.sessionWaiters.add(ready);
         });
         try {
             awaitAnswer("", ready, clerk.settings.connectTimeout().toNanos());
         } finally {
-            clerk.step(() -> clerk.connecting.remove(ready));
+            clerk.step(() -> clerk.sessionWaiters.remove(ready));
         }
     }
 
@@ -363,7 +363,7 @@ public final class Plumeria implements AutoCloseable {
      * they have finished. That thread does not keep the JVM alive.
      */
     public void closeAfterBlocks() {
-        Closing.closeAfterBlocks(clerk);
+        Closing.closeAfterSections(clerk);
     }
 
     <T> Promise<T> query(String name, Call<T> call, boolean isFetch) {

@@ -71,11 +71,11 @@ final class Pool {
 
     /** Runs work on an idle connection. If the work throws, the connection is closed and the keeper is told why. */
     <T> void call(Spare spare, Work<T> work, Consumer<T> onResult) {
-        spare.asked = clerk.now;
+        spare.callSentAt = clerk.now;
         inBackground(
                 work,
                 result -> {
-                    spare.asked = Long.MAX_VALUE;
+                    spare.callSentAt = Long.MAX_VALUE;
                     if (spares.contains(spare)) {
                         onResult.accept(result);
                     }

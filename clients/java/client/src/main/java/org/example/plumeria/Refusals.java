@@ -14,16 +14,16 @@ final class Refusals {
     private static final int NAMES_MAX = 256;
 
     /** The monotonic time at which the latest refusal of each lock reached its caller, or will reach it. */
-    private final Map<String, Long> returned = new HashMap<>();
+    private final Map<String, Long> returnedAt = new HashMap<>();
 
     /** Records a refusal. Returns whether its caller must first wait for {@link #PAUSE}. */
     boolean mustPause(String name, long now) {
-        Long previous = returned.get(name);
+        Long previous = returnedAt.get(name);
         boolean mustPause = previous != null && now - previous < PAUSE;
-        if (returned.size() >= NAMES_MAX) {
-            returned.clear();
+        if (returnedAt.size() >= NAMES_MAX) {
+            returnedAt.clear();
         }
-        returned.put(name, mustPause ? now + PAUSE : now);
+        returnedAt.put(name, mustPause ? now + PAUSE : now);
         return mustPause;
     }
 }

@@ -378,7 +378,7 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
     /** Fails the call before it requests anything if the thread has been interrupted. */
     void checkInterrupt() throws InterruptedException {
         Listener.Kind kind = this.kind;
-        if (clerk.events.isOn && kind != null && Thread.currentThread().isInterrupted()) {
+        if (clerk.events.hasListener && kind != null && Thread.currentThread().isInterrupted()) {
             Waiter<T> waiter = waiter();
             clerk.step(() -> new Usage(clerk, waiter.names(), kind).end(Listener.Outcome.CANCELLED));
         }
@@ -471,11 +471,11 @@ public abstract sealed class Request<T extends Hold> permits LockRequest, Semaph
         Waiter<T> waiter = waiter();
         waiter.purpose = purpose;
         waiter.isForRun = kind == Listener.Kind.RUN;
-        waiter.allowed = allowed;
+        waiter.allowedWarnings = allowed;
         waiter.outageGrace = outageGrace;
         waiter.outageWait = outageWait;
         waiter.runner = purpose.runner();
-        waiter.kind = clerk.events.isOn ? kind : null;
+        waiter.kind = clerk.events.hasListener ? kind : null;
         return waiter;
     }
 }

@@ -12,7 +12,7 @@ import java.util.Optional;
 import java.util.OptionalLong;
 import java.util.UUID;
 import java.util.concurrent.ThreadLocalRandom;
-import org.example.plumeria.DialChoice.LeftState;
+import org.example.plumeria.DialChoice.PreviousState;
 import org.example.plumeria.wire.Call;
 import org.example.plumeria.wire.Connection;
 import org.example.plumeria.wire.Endpoint;
@@ -41,18 +41,18 @@ final class Search {
 
     final DialChoice choice;
     /** No greeting or dial starts before this time. */
-    long begins;
+    long startsAt;
 
     private final Clerk clerk;
     private final Route route;
     private final Pool pool;
     private final Greeting greeting;
     /** The cluster that each address has reported in this round (C4). */
-    private final Map<Endpoint, UUID> welcomes = new HashMap<>();
+    private final Map<Endpoint, UUID> reportedClusters = new HashMap<>();
 
     private int rounds;
     /** Number of dials that have timed out. */
-    private int silences;
+    private int dialTimeouts;
     /** When the next round may start, if the latest dial completed this round. */
     private long nextRound;
     /** No dial starts before this time. */
@@ -86,8 +86,8 @@ final class Search {
 
     /** Does whatever is due, and returns when to call it again if nothing else happens. */
     long advance() {
-        if (clerk.now < begins) {
-            return begins;
+        if (clerk.now < startsAt) {
+            return startsAt;
         }
         readLeaseEnd();
         greetSpares();
@@ -102,7 +102,7 @@ final class Search {
 
     /** Tracks the lease, which renewals on a late connection can still extend. */
     private void readLeaseEnd() {
-        long left = clerk.session == null ? 0 : clerk.session.lease.left(clerk.now, clerk.wall);
+        long left = clerk.session == null ? 0 : clerk.session.lease.remaining(clerk.now, clerk.wall);
         if (left > 0) {
             choice.leaseEnd = clerk.now + left;
         }
@@ -140,7 +140,7 @@ final class Search {
      * step.
      */
     private long stepDeadline(DialStep current) {
-        boolean hasOldSpares = pool.spares.stream().anyMatch(spare -> spare.opened.isEmpty());
+        boolean hasOldSpares = pool.spares.stream().anyMatch(spare -> spare.openedAt.isEmpty());
         if (hasOldSpares && current.began < choice.backstop) {
             return Math.min(fullStepDeadline(current), choice.backstop);
         }
@@ -167,7 +167,7 @@ final class Search {
         }
         // While the session's connection is open, a member may be hung, and a load balancer could pick it again.
         long interval = clerk.pace.redialInterval();
-        return began + (choice.leftState == LeftState.GONE ? interval : interval / 2);
+        return began + (choice.previousState == PreviousState.GONE ? interval : interval / 2);
     }
 
     private void dialNext() {
@@ -177,7 +177,7 @@ final class Search {
             return;
         }
         if (!choice.tried.isEmpty() && choice.next().isEmpty()) {
-            if (choice.leftState != LeftState.LATE) {
+            if (choice.previousState != PreviousState.LATE) {
                 clerk.keeper.warnOfOutage();
                 if (moveIfReplaced()) {
                     return;
@@ -194,7 +194,7 @@ final class Search {
         makeRoom(endpoint);
         choice.tried.add(endpoint);
         Dial dial = new Dial(endpoint, MemberSet.ANY);
-        dial.early = greeting.opener::earlyFrames;
+        dial.earlyFrames = greeting.opener::earlyFrames;
         step = new DialStep(clerk.now, pool.start(dial, dialTimeout()), null);
         nextRound = Math.min(clerk.now + pause(rounds + 1), stepDeadline(step));
     }
@@ -213,7 +213,7 @@ final class Search {
 
     /** Records every welcome, even one from another cluster. */
     void noteWelcome(Connection connection) {
-        welcomes.put(connection.endpoint, connection.cluster());
+        reportedClusters.put(connection.endpoint, connection.cluster());
     }
 
     void onDialled(Connection connection) {
@@ -228,7 +228,7 @@ final class Search {
             greeted.endpoints.add(connection.endpoint);
         } else {
             greeted = pool.add(connection);
-            greeted.opened = OptionalLong.of(clerk.now);
+            greeted.openedAt = OptionalLong.of(clerk.now);
             if (choice.isReportedPrimary(connection.member()) && choice.mayBeBalancer(connection.endpoint)) {
                 verify(greeted);
             }
@@ -252,14 +252,14 @@ final class Search {
      * address wins.
      */
     private boolean isBetter(Spare earlier, Connection dialled) {
-        boolean awaitsFirstAnswer = earlier.opened.isPresent() && !earlier.hasRejected();
+        boolean awaitsFirstAnswer = earlier.openedAt.isPresent() && !earlier.hasRejected();
         return awaitsFirstAnswer && choice.isTrusted(earlier) && !choice.isOwnAddress(dialled.endpoint);
     }
 
     void onDialFailed(Dial dial, IOException failure) {
         boolean isTimeout = failure instanceof SocketTimeoutException;
         if (isTimeout) {
-            silences++;
+            dialTimeouts++;
         }
         // A member may decline a spare connection but still accept the session.
         if (dial.wanted.equals(MemberSet.ANY)) {
@@ -302,7 +302,7 @@ final class Search {
     }
 
     private void endRound() {
-        welcomes.clear();
+        reportedClusters.clear();
         choice.tried.clear();
         rounds++;
         delayDials(nextRound);
@@ -316,12 +316,12 @@ final class Search {
         // These connections stand in for the dials that they postponed.
         pool.spares.stream().filter(choice::isTrusted).forEach(spare -> noteWelcome(spare.connection));
         UUID own = route.cluster;
-        if (own.equals(Connection.NO_CLUSTER) || clerk.isLive || welcomes.containsValue(own)) {
+        if (own.equals(Connection.NO_CLUSTER) || clerk.isLive || reportedClusters.containsValue(own)) {
             return false;
         }
         List<Endpoint> configured = clerk.settings.endpoints();
         List<UUID> named = configured.stream()
-                .map(it -> welcomes.getOrDefault(it, Connection.NO_CLUSTER))
+                .map(it -> reportedClusters.getOrDefault(it, Connection.NO_CLUSTER))
                 .filter(cluster -> !cluster.equals(Connection.NO_CLUSTER))
                 .toList();
         for (UUID other : named) {
@@ -340,7 +340,7 @@ final class Search {
     }
 
     private long dialTimeout() {
-        return clerk.pace.dialTimeout(route.endpoints().size(), silences);
+        return clerk.pace.dialTimeout(route.endpoints().size(), dialTimeouts);
     }
 
     /** The pause after this many rejections or rounds. */

@@ -13,12 +13,12 @@ import java.util.Set;
 final class Sections {
     private final Clerk clerk;
     /** Each stale critical section, with the timer that ends it. */
-    private final Map<HoldState, Timer> lost = new HashMap<>();
+    private final Map<HoldState, Timer> staleTimers = new HashMap<>();
     /**
      * Waiters blocked by a stale critical section. They are not in any lock's queue, so other waiters can overtake
      * them.
      */
-    private final Set<LockWaiter> excluded = new LinkedHashSet<>();
+    private final Set<LockWaiter> blockedWaiters = new LinkedHashSet<>();
 
     Sections(Clerk clerk) {
         this.clerk = clerk;
@@ -26,7 +26,7 @@ final class Sections {
 
     /** The critical section counts as stale until it is released or the given time has passed. */
     void onLost(HoldState section, long limit) {
-        lost.put(section, clerk.after(limit, () -> end(section)));
+        staleTimers.put(section, clerk.after(limit, () -> end(section)));
         section.locks.forEach(lock -> lock.staleSections.add(section));
         for (LocalLock lock : section.locks) {
             List.copyOf(lock.waiters).forEach(this::excludeIfNeeded);
@@ -40,7 +40,7 @@ final class Sections {
         }
         waiter.leave();
         waiter.number = 0;
-        excluded.add(waiter);
+        blockedWaiters.add(waiter);
         waiter.warnOfStaleSection();
         if (waiter.isTry) {
             waiter.fail(new InUseException(waiter.name));
@@ -48,37 +48,37 @@ final class Sections {
     }
 
     boolean excludes(Waiter<?> waiter) {
-        return excluded.contains(waiter);
+        return blockedWaiters.contains(waiter);
     }
 
     void forget(LockWaiter waiter) {
-        excluded.remove(waiter);
+        blockedWaiters.remove(waiter);
     }
 
     /** Does nothing unless the hold is a stale critical section. */
     void end(HoldState section) {
-        Timer timer = lost.isEmpty() ? null : lost.remove(section);
+        Timer timer = staleTimers.isEmpty() ? null : staleTimers.remove(section);
         if (timer == null) {
             return;
         }
         timer.cancel();
         for (LocalLock lock : section.locks) {
             lock.staleSections.remove(section);
-            clerk.touch(lock);
+            clerk.markDirty(lock);
         }
-        List.copyOf(excluded).forEach(this::admitIfAllowed);
+        List.copyOf(blockedWaiters).forEach(this::admitIfAllowed);
         clerk.onProgress();
     }
 
     private void admitIfAllowed(LockWaiter waiter) {
-        if (!waiter.isBlockedByStaleSection() && excluded.remove(waiter)) {
+        if (!waiter.isBlockedByStaleSection() && blockedWaiters.remove(waiter)) {
             waiter.enqueue();
         }
     }
 
     /** Whether a stale critical section holds a grant from the current session. */
     boolean keepAnyGrant() {
-        return lost.keySet().stream()
+        return staleTimers.keySet().stream()
                 .flatMap(section -> section.locks.stream())
                 .anyMatch(LocalLock::isUnderStaleSection);
     }
@@ -90,6 +90,6 @@ final class Sections {
     }
 
     void stop() {
-        lost.values().forEach(Timer::cancel);
+        staleTimers.values().forEach(Timer::cancel);
     }
 }

@@ -52,7 +52,7 @@ public final class Semaphore extends Request<Permit> {
      * @return a new request
      */
     public Semaphore outageGrace(Duration grace) {
-        return copy(weight, maxHold, OutageGrace.checked(grace));
+        return copy(weight, maxHold, OutageGrace.validatedNanos(grace));
     }
 
     /**

@@ -18,9 +18,9 @@ final class Session {
 
     volatile Lease lease;
     /** Sequence numbers of the last keep-alive, and of the last value or mark. */
-    long stamp;
+    long keepAliveNumber;
 
-    long writes;
+    long writeCount;
     /** Whether the session has ever had a fresh lease. Until then, it submits nothing. */
     boolean hasBegun;
     /** Whether a test is ending the session, in which case no renewal resumes it. */

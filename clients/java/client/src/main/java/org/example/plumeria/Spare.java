@@ -12,10 +12,10 @@ final class Spare {
     /** The addresses that have led to its member. */
     final Set<Endpoint> endpoints = new HashSet<>();
     /** When the unanswered call was sent, or {@code Long.MAX_VALUE}. */
-    long asked = Long.MAX_VALUE;
+    long callSentAt = Long.MAX_VALUE;
 
     /** When the current search opened the connection, or empty if it predates the search. */
-    OptionalLong opened = OptionalLong.empty();
+    OptionalLong openedAt = OptionalLong.empty();
     /** Number of rejections on this connection during the current search. */
     int rejections;
 
@@ -31,7 +31,7 @@ final class Spare {
     }
 
     boolean isIdle() {
-        return asked == Long.MAX_VALUE;
+        return callSentAt == Long.MAX_VALUE;
     }
 
     boolean hasRejected() {
@@ -39,7 +39,7 @@ final class Spare {
     }
 
     void onSearchBegun() {
-        opened = OptionalLong.empty();
+        openedAt = OptionalLong.empty();
         rejections = 0;
         nextGreeting = 0;
     }

@@ -175,7 +175,7 @@ public final class TaskLock implements AutoCloseable {
         guard.state.clerk.step(() -> {
             guard.state.checkNotLost("");
             long toStop = Math.min(atMost.toNanos() / 10, guard.state.clerk.margin());
-            guard.state.limit(atMost, atMost.toNanos() - toStop, toStop);
+            guard.state.setMaxHold(atMost, atMost.toNanos() - toStop, toStop);
         });
     }
 

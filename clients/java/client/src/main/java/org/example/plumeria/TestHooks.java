@@ -46,7 +46,7 @@ public final class TestHooks {
                 List.of(),
                 false,
                 "",
-                Builder.LONGEST,
+                Builder.DURATION_MAX,
                 Duration.ZERO,
                 Duration.ZERO,
                 false,
@@ -60,12 +60,12 @@ public final class TestHooks {
                 false,
                 () -> Clerk.mono() / Clerk.MS));
         return clerk.get(() -> {
-            Lease lease = new Lease(Builder.LONGEST.toNanos(), clerk.now, clerk.wall, 0);
+            Lease lease = new Lease(Builder.DURATION_MAX.toNanos(), clerk.now, clerk.wall, 0);
             clerk.session = new Session(0, BigInteger.ZERO, Connection.NO_CLUSTER, lease);
             LocalLock lock = clerk.lock(Names.check(name));
             lock.grant = new Grant(token, Mode.EXCLUSIVE, 0);
             lock.onStarted(Caching.NEVER);
-            Guard guard = new Guard(clerk, lock.alone, Caching.NEVER);
+            Guard guard = new Guard(clerk, lock.singletonList, Caching.NEVER);
             guard.state.begin(guard, Purpose.MANUAL, null);
             return guard;
         });
@@ -79,7 +79,7 @@ public final class TestHooks {
      */
     public Guard guard(String name) {
         Guard guard = guard(name, 1);
-        guard.hasAnyToken = true;
+        guard.passesEveryFence = true;
         return guard;
     }
 

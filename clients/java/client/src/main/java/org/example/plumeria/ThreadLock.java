@@ -128,7 +128,7 @@ public final class ThreadLock implements Lock {
      * @throws IllegalMonitorStateException if this thread does not own the lock
      */
     public Hold hold() {
-        return own().guard;
+        return requireOwned().guard;
     }
 
     /**
@@ -337,7 +337,7 @@ public final class ThreadLock implements Lock {
         }
     }
 
-    private Owned own() {
+    private Owned requireOwned() {
         Owned owned = owned();
         if (owned == null) {
             throw notOwned();

@@ -28,13 +28,13 @@ final class Ticker {
     }
 
     /** Reports a change that may make work due earlier than planned. */
-    void soon() {
+    void scheduleSoon() {
         if (next == null || next.due > clerk.now + spacing) {
             tickAt(clerk.now);
         }
     }
 
-    void plan() {
+    void reschedule() {
         long due = Math.min(
                 clerk.cache.nextDue(),
                 clerk.now
@@ -87,11 +87,11 @@ final class Ticker {
             for (Waiter<?> waiter : List.copyOf(clerk.waiters)) {
                 long searchTimeout = mayOutlastConnectTimeout ? waiter.searchTimeout() : 0;
                 long limit = Math.max(clerk.settings.connectTimeout().toNanos(), searchTimeout);
-                if (clerk.now - Math.max(waiter.began, clerk.sessionEndedAt) >= limit) {
+                if (clerk.now - Math.max(waiter.startedAt, clerk.sessionEndedAt) >= limit) {
                     waiter.fail(clerk.unavailable(waiter.name, false));
                 }
             }
         }
-        plan();
+        reschedule();
     }
 }

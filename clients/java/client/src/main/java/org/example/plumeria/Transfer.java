@@ -31,7 +31,7 @@ final class Transfer {
                     "a reentrant lock, or the lock of a run-once job or ShedLock task, cannot be transferred");
         }
         withinMs = within.toMillis();
-        Keeper.SECRETS.nextBytes(secret);
+        Keeper.SECURE_RANDOM.nextBytes(secret);
     }
 
     /** Returns the ticket. Call it outside a step. */
@@ -66,9 +66,9 @@ final class Transfer {
         isSent = true;
         return outbox.number(Command.transfer(lock.name, guard.state.token, secret, withinMs), (number, answer) -> {
             outcome = answer;
-            lock.isPending = false;
+            lock.hasPendingRequest = false;
             lock.onRelease(guard.state.token, answer);
-            clerk.touch(lock);
+            clerk.markDirty(lock);
             clerk.onProgress();
         });
     }

@@ -6,9 +6,9 @@ import java.util.SequencedSet;
 /** Learns whether caching hot locks pays off (C1). See spec/hot-locks.txt for the rule. */
 final class Trials {
     /** Each trial's weight in the score is the reciprocal of this number, so 17 lost trials halve the score. */
-    private static final int MEMORY = 24;
+    private static final int SCORE_WINDOW_TRIALS = 24;
     /** Even when caching does not pay off, this share of grants still gets a trial, so that the score can recover. */
-    private static final double SHARE_MIN = 1.0 / 64;
+    private static final double TRIAL_RATE_MIN = 1.0 / 64;
 
     private final int winnersMax;
     /** The locks that won their last trial, oldest first. */
@@ -24,12 +24,12 @@ final class Trials {
     boolean getsTrial(String name, long token) {
         // The token provides a random number from 0 to 1. It is hashed because tokens may be evenly spaced.
         double random = ((token * 0x9E3779B97F4A7C15L) >>> 32) / 0x1p32;
-        return winners.contains(name) || score > 0.5 || random < Math.max(score * score, SHARE_MIN);
+        return winners.contains(name) || score > 0.5 || random < Math.max(score * score, TRIAL_RATE_MIN);
     }
 
     void onWon(String name) {
         if (winners.add(name)) {
-            score += (1 - score) / MEMORY;
+            score += (1 - score) / SCORE_WINDOW_TRIALS;
         }
         if (winners.size() > winnersMax) {
             winners.removeFirst();
@@ -38,7 +38,7 @@ final class Trials {
 
     void onLost(String name) {
         if (!winners.remove(name)) {
-            score -= score / MEMORY;
+            score -= score / SCORE_WINDOW_TRIALS;
         }
     }
 }

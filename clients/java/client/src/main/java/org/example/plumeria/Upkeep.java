@@ -24,7 +24,7 @@ import org.example.plumeria.wire.MemberSet;
  */
 final class Upkeep {
     /** Minimum interval between checks for a shortage of file descriptors. */
-    private static final long OFFER_INTERVAL = Clerk.SECOND;
+    private static final long DESCRIPTOR_CHECK_INTERVAL = Clerk.SECOND;
 
     private final Clerk clerk;
     private final Route route;
@@ -32,14 +32,14 @@ final class Upkeep {
     /** The addresses that are still to be dialled. */
     private final Queue<Endpoint> plan = new ArrayDeque<>();
 
-    private long linked;
+    private long linkedAt;
     private boolean isReconnect;
     /** When this link's last upkeep began, or {@code Long.MAX_VALUE}. */
-    private long last;
+    private long lastUpkeepAt;
 
     private boolean needsPlan;
     /** When the spare connections' descriptors will next be offered back. */
-    private long nextOffer;
+    private long nextDescriptorCheck;
 
     private long view;
     /** Number of plans that have left a member missing in this view. */
@@ -57,10 +57,10 @@ final class Upkeep {
 
     void onLinked(boolean isReconnect) {
         this.isReconnect = isReconnect;
-        linked = clerk.now;
-        last = Long.MAX_VALUE;
+        linkedAt = clerk.now;
+        lastUpkeepAt = Long.MAX_VALUE;
         needsPlan = false;
-        nextOffer = clerk.now;
+        nextDescriptorCheck = clerk.now;
         dropPlan();
     }
 
@@ -73,7 +73,7 @@ final class Upkeep {
      * answer.
      */
     void onSpareFailed() {
-        needsPlan = last != Long.MAX_VALUE;
+        needsPlan = lastUpkeepAt != Long.MAX_VALUE;
     }
 
     /** Does whatever is due, and returns when to call it again if nothing else happens. */
@@ -85,7 +85,7 @@ final class Upkeep {
         }
 
         if (clerk.now >= nextDue(link)) {
-            last = clerk.now;
+            lastUpkeepAt = clerk.now;
             needsPlan = true;
             link.lateness.askForView();
             checkSpares();
@@ -104,21 +104,21 @@ final class Upkeep {
 
     /** Call it on every tick. It never schedules a tick of its own, so that an idle client stays asleep. */
     void checkDescriptorsIfDue() {
-        if (clerk.now >= nextOffer) {
-            nextOffer = clerk.now + OFFER_INTERVAL;
+        if (clerk.now >= nextDescriptorCheck) {
+            nextDescriptorCheck = clerk.now + DESCRIPTOR_CHECK_INTERVAL;
             pool.closeIfShortOfDescriptors(spare -> true);
         }
     }
 
     private long nextDue(Link link) {
-        return last == Long.MAX_VALUE
-                ? linked + clerk.pace.firstUpkeepAge(isReconnect, link.lateness.lot)
-                : last + Pace.UPKEEP_INTERVAL;
+        return lastUpkeepAt == Long.MAX_VALUE
+                ? linkedAt + clerk.pace.firstUpkeepAge(isReconnect, link.lateness.jitterFraction)
+                : lastUpkeepAt + Pace.UPKEEP_INTERVAL;
     }
 
     /** Drops connections that have not answered since the last upkeep, and sends a status call on the others. */
     private void checkSpares() {
-        pool.close(spare -> spare.asked < clerk.now - Pace.UPKEEP_INTERVAL / 2);
+        pool.close(spare -> spare.callSentAt < clerk.now - Pace.UPKEEP_INTERVAL / 2);
         for (Spare spare : pool.spares) {
             if (spare.isIdle()) {
                 pool.call(spare, () -> spare.connection.ask(Call.status()), status -> {});
@@ -154,7 +154,7 @@ final class Upkeep {
         }
         // The plan counts as failed until no member is missing. The pause ends in time for the next upkeep.
         failures++;
-        nextPlan = last + Pace.refillDelay(failures);
+        nextPlan = lastUpkeepAt + Pace.refillDelay(failures);
     }
 
     /** Follows the plan, one dial at a time. */

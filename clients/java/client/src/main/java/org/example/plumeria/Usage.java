@@ -16,28 +16,28 @@ final class Usage {
     private final Collection<String> names;
     private final Kind kind;
     /** Monotonic times of the call and of its grant. */
-    private final long began;
+    private final long calledAt;
 
-    private long granted;
+    private long grantedAt;
     private boolean hasEnded;
 
     Usage(Clerk clerk, Collection<String> names, Kind kind) {
         this.clerk = clerk;
         this.names = names;
         this.kind = kind;
-        began = granted = clerk.now;
+        calledAt = grantedAt = clerk.now;
     }
 
     void onGranted() {
-        granted = clerk.now;
+        grantedAt = clerk.now;
     }
 
     /** The first outcome wins. */
     void end(Outcome outcome) {
         if (!hasEnded) {
             hasEnded = true;
-            long waitEnd = outcome.isGranted() ? granted : clerk.now;
-            Duration waited = Duration.ofNanos(waitEnd - began);
+            long waitEnd = outcome.isGranted() ? grantedAt : clerk.now;
+            Duration waited = Duration.ofNanos(waitEnd - calledAt);
             Duration held = Duration.ofNanos(clerk.now - waitEnd);
             names.forEach(name -> clerk.events.onUse(new Listener.Use(name, kind, waited, held, outcome)));
         }

@@ -21,11 +21,11 @@ final class WaitCheck {
     private final Link link;
     private final Call<SessionWaits> call;
     /** A version whose list contained all the queued acquires. */
-    private @Nullable Long checked;
+    private @Nullable Long checkedVersion;
     /** Every link starts with a check, because notices can be lost when a connection drops. */
     private boolean isDue = true;
 
-    private boolean isAsked;
+    private boolean isFetching;
 
     WaitCheck(Clerk clerk, Link link, long session) {
         call = Call.listWaits(session);
@@ -34,12 +34,12 @@ final class WaitCheck {
     }
 
     void onNoticesLost() {
-        clerk.ticker.soon();
+        clerk.ticker.scheduleSoon();
         isDue = true;
     }
 
     void onVersion(@Nullable Long version) {
-        isDue |= version != null && !isAsked && !version.equals(checked);
+        isDue |= version != null && !isFetching && !version.equals(checkedVersion);
     }
 
     /** Monotonic time at which the check needs a tick. */
@@ -48,10 +48,10 @@ final class WaitCheck {
     }
 
     void onTick() {
-        if (isDue && !isAsked) {
+        if (isDue && !isFetching) {
             isDue = false;
-            isAsked = !clerk.waiters.isEmpty() && !queued().isEmpty();
-            if (isAsked) {
+            isFetching = !clerk.waiters.isEmpty() && !queued().isEmpty();
+            if (isFetching) {
                 link.send(call, false, this::onListed, this::onRefusal);
             }
         }
@@ -61,14 +61,14 @@ final class WaitCheck {
         List<Acquire> stale = queued();
         stale.removeIf(acquire -> !waits.lacks(acquire.queuedNumber()));
         stale.forEach(Acquire::askAgain);
-        isAsked = false;
-        checked = stale.isEmpty() ? waits.version() : null;
+        isFetching = false;
+        checkedVersion = stale.isEmpty() ? waits.version() : null;
     }
 
     private void onRefusal(Refusal refusal) {
-        isAsked = false;
+        isFetching = false;
         isDue = true;
-        clerk.ticker.soon();
+        clerk.ticker.scheduleSoon();
         link.onRefusal(refusal);
     }
 

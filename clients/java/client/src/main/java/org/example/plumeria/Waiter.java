@@ -15,7 +15,7 @@ abstract class Waiter<T extends Hold> {
      */
     static final long TRY_WAIT = 100 * Clerk.MS;
     /** How often a wait that is past its timeout checks for an outage. */
-    private static final long OUTAGE_CHECK = 20 * Clerk.MS;
+    private static final long OUTAGE_CHECK_INTERVAL = 20 * Clerk.MS;
     /** A short wait is extended up to this long to get its first answer (C6). */
     private static final long FIRST_ANSWER_WAIT = 250 * Clerk.MS;
 
@@ -23,7 +23,7 @@ abstract class Waiter<T extends Hold> {
     final String name;
     final Promise<HoldState> result = new Promise<>();
     /** The hold, from when it is granted until the caller takes it. The client must not keep it reachable. */
-    private @Nullable T granted;
+    private @Nullable T grantedHold;
 
     Purpose purpose = Purpose.MANUAL;
     /** The thread that will run the critical section, if known. */
@@ -37,7 +37,7 @@ abstract class Waiter<T extends Hold> {
     long outageWait;
 
     /** See {@link Warning#bits}. */
-    int allowed;
+    int allowedWarnings;
 
     /** Null unless this call is reported to a listener. */
     Listener.@Nullable Kind kind;
@@ -61,7 +61,7 @@ abstract class Waiter<T extends Hold> {
     /** The waiter's position in the client's arrival order. */
     long arrival;
 
-    long began;
+    long startedAt;
     /** Monotonic time at which the timeout expires. A try-acquire only waits that long if no primary responds. */
     private long deadline;
 
@@ -119,13 +119,13 @@ abstract class Waiter<T extends Hold> {
         clerk.longWaits.onWait();
         clerk.waiters.add(this);
         arrival = ++clerk.arrivals;
-        began = clerk.now;
+        startedAt = clerk.now;
         beganWithoutSession = clerk.session == null;
         hasTimeout = timeout != null;
         isTry = timeout != null && timeout.isZero();
         if (timeout != null) {
             long limit = isTry ? Math.max(clerk.answerTimeout(), outageWait) : timeout.toNanos();
-            deadline = began + limit;
+            deadline = startedAt + limit;
             expireAfter(limit);
         }
         if (isTry) {
@@ -144,7 +144,7 @@ abstract class Waiter<T extends Hold> {
         if (!isKnownInUse && isTry && !result.isDone()) {
             // The other client's release takes as long as this client's request.
             long holderWait = looks == null ? TRY_WAIT : looks.holderWait();
-            expireAfter(holderWait + Math.min(clerk.now - began, clerk.pace.timeout(Clerk.SECOND)));
+            expireAfter(holderWait + Math.min(clerk.now - startedAt, clerk.pace.timeout(Clerk.SECOND)));
         } else if (isOverdue && !result.isDone()) {
             expireAfter(0);
         }
@@ -171,20 +171,20 @@ abstract class Waiter<T extends Hold> {
             expireAfter(Math.min(TRY_WAIT, deadline - clerk.now));
         } else if (!isTry && expectsAnswer()) {
             isOverdue = true;
-            expireAfter(Math.min(OUTAGE_CHECK, began + FIRST_ANSWER_WAIT - clerk.now));
+            expireAfter(Math.min(OUTAGE_CHECK_INTERVAL, startedAt + FIRST_ANSWER_WAIT - clerk.now));
         } else {
             fail(clerk.unavailable(name, !isTry));
         }
     }
 
     private boolean expectsAnswer() {
-        return clerk.now - began < FIRST_ANSWER_WAIT && (clerk.isServed() || beganWithoutSession);
+        return clerk.now - startedAt < FIRST_ANSWER_WAIT && (clerk.isServed() || beganWithoutSession);
     }
 
     void grant(T hold) {
-        granted = hold;
+        grantedHold = hold;
         hold.state.begin(hold, purpose, runner);
-        hold.state.allowed = allowed;
+        hold.state.allowedWarnings = allowedWarnings;
         hold.state.isUnused = true;
         clerk.longWaits.onObtained(names());
         if (usage != null) {
@@ -195,7 +195,7 @@ abstract class Waiter<T extends Hold> {
             hold.state.outage = new OutageGrace(hold.state, outageGrace);
         }
         if (maxHold != null) {
-            hold.state.limit(maxHold, maxHold.toNanos(), clerk.margin());
+            hold.state.setMaxHold(maxHold, maxHold.toNanos(), clerk.margin());
         }
         result.complete(hold.state);
         end();
@@ -210,8 +210,8 @@ abstract class Waiter<T extends Hold> {
     T take() {
         endSpan(result.failure());
         result.get();
-        T hold = Objects.requireNonNull(granted);
-        granted = null;
+        T hold = Objects.requireNonNull(grantedHold);
+        grantedHold = null;
         hold.state.isUnused = isForRun;
         return hold;
     }

@@ -75,7 +75,7 @@ public final class Watch implements AutoCloseable {
     private final boolean isExact;
     private Map<String, LockState> locks = new TreeMap<>();
     /** The next state, until it is reported. */
-    private Map<String, LockState> reading = new TreeMap<>();
+    private Map<String, LockState> nextLocks = new TreeMap<>();
     /** The op of every page except the last, keyed by the last name on the page. */
     private final NavigableMap<String, Long> pageOps = new TreeMap<>(Names.ORDER);
     /** The op of the last page, which covers all remaining names. The reported state is as of this op. */
@@ -85,10 +85,10 @@ public final class Watch implements AutoCloseable {
     private Phase phase = Phase.READING;
     private final Queue<Change> changes = new ArrayDeque<>();
     /** The unanswered call. It survives a timeout and an interrupt, so no change is lost. */
-    private volatile @Nullable Promise<?> pending;
+    private volatile @Nullable Promise<?> pendingCall;
 
     private volatile boolean isClosed;
-    private final long began = Clerk.mono();
+    private final long startedAt = Clerk.mono();
     private boolean isSilent;
     private boolean hasResumed;
 
@@ -138,7 +138,7 @@ public final class Watch implements AutoCloseable {
         try {
             while (true) {
                 Event next = step(0);
-                Promise<?> call = pending;
+                Promise<?> call = pendingCall;
                 if (next != null) {
                     event.complete(next);
                     return;
@@ -198,26 +198,26 @@ public final class Watch implements AutoCloseable {
             hasResumed = isSilent = false;
             return event(Kind.RESUMED);
         }
-        Promise<?> call = pending;
+        Promise<?> call = pendingCall;
         if (call == null) {
             call = ask();
-            pending = call;
+            pendingCall = call;
         }
         long untilSilence = clerk.get(this::untilSilenceCheck);
         // Another thread can close the watch at any time, which cancels the call.
         if (!isClosed && call.await(Math.min(wait, untilSilence)) && !isClosed) {
-            pending = null;
+            pendingCall = null;
             Object answer = call.get();
             return answer instanceof Page page ? onPage(page) : onChanges((Changes) answer);
         }
         boolean isCutOff = clerk.get(() -> !clerk.isLive
                 && (phase == Phase.FOLLOWING
-                        || clerk.now - began > clerk.settings.lease().toNanos()));
+                        || clerk.now - startedAt > clerk.settings.lease().toNanos()));
         if (isCutOff && !isSilent) {
             isSilent = true;
             // A fetch that is waiting for a change would hide the end of the outage.
             clerk.step(call::cancel);
-            pending = null;
+            pendingCall = null;
             return event(Kind.SILENT);
         }
         return null;
@@ -252,7 +252,7 @@ public final class Watch implements AutoCloseable {
         }
         page.rows().stream()
                 .filter(row -> covers(row.name()))
-                .forEach(row -> reading.put(row.name(), LockState.of(row)));
+                .forEach(row -> nextLocks.put(row.name(), LockState.of(row)));
         if (page.hasMore() && !isExact && !page.rows().isEmpty()) {
             pageOps.put(page.rows().getLast().name(), page.op());
             return null;
@@ -275,7 +275,7 @@ public final class Watch implements AutoCloseable {
             if (change.op() > lastOp && covers(change.name())) {
                 changes.add(change);
             } else if (isMissingFromItsPage(change)) {
-                apply(change, reading);
+                apply(change, nextLocks);
             }
         }
         if (phase == Phase.FOLLOWING) {
@@ -293,15 +293,15 @@ public final class Watch implements AutoCloseable {
     }
 
     private Event reportState() {
-        locks = reading;
-        reading = new TreeMap<>();
+        locks = nextLocks;
+        nextLocks = new TreeMap<>();
         pageOps.clear();
         phase = Phase.FOLLOWING;
         return event(Kind.STATE);
     }
 
     private void rereadState() {
-        reading.clear();
+        nextLocks.clear();
         pageOps.clear();
         phase = Phase.READING;
     }
@@ -330,7 +330,7 @@ public final class Watch implements AutoCloseable {
     @Override
     public void close() {
         isClosed = true;
-        Promise<?> call = pending;
+        Promise<?> call = pendingCall;
         if (call != null) {
             clerk.step(call::cancel);
         }

@@ -9,7 +9,7 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.OptionalLong;
 import java.util.TreeMap;
-import org.example.plumeria.DialChoice.LeftState;
+import org.example.plumeria.DialChoice.PreviousState;
 import org.example.plumeria.wire.Answers.Member;
 import org.example.plumeria.wire.Connection;
 import org.example.plumeria.wire.Endpoint;
@@ -49,13 +49,13 @@ class DialChoiceTest {
                     route.members.put(id(words[1]), new Member(endpoint(words[2]), false, words[3].equals("1")));
                 case "left" -> {
                     choice = underLease(clerk, connection(fake, words));
-                    choice.leftState = words[3].equals("late") ? LeftState.LATE : LeftState.GONE;
+                    choice.previousState = words[3].equals("late") ? PreviousState.LATE : PreviousState.GONE;
                 }
                 case "unleased" -> choice.leaseEnd = Long.MIN_VALUE;
                 case "backstop" -> choice.backstop = NOW;
                 case "spare" -> {
                     Spare spare = pool.add(connection(fake, words));
-                    spare.opened = opened(words[3]);
+                    spare.openedAt = opened(words[3]);
                     spare.rejections = Integer.parseInt(words[4]);
                 }
                 case "running" -> pool.dials.add(new Dial(endpoint(words[1]), MemberSet.ANY));

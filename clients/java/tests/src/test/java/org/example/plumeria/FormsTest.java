@@ -98,7 +98,7 @@ class FormsTest {
     }
 
     @Test
-    void aBlockWithAResultExcludesTheNextOneBeyondAnOutage() throws Exception {
+    void aSectionWithAResultExcludesTheNextOneBeyondAnOutage() throws Exception {
         try (Outage outage = new Outage(cluster, Duration.ofMinutes(1))) {
             LockRequest request = outage.client.request("result");
             CompletableFuture<Guard> began = new CompletableFuture<>();

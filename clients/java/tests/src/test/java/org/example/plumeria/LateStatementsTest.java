@@ -120,19 +120,19 @@ class LateStatementsTest {
     @MethodSource("databases")
     void anAcquisitionCanAllowASectionThatAccessesNoTable(String url, Plumeria strict) throws Exception {
         try (Connection db = openWithZero(url)) {
-            List<Fence.Action<SQLException>> blocks =
+            List<Fence.Action<SQLException>> actions =
                     new ArrayList<>(List.of(tx -> tx.createStatement().executeBatch()));
             if (db instanceof PGConnection) {
-                blocks.add(tx -> execute(tx, "NOTIFY orders"));
-                blocks.add(tx -> {
+                actions.add(tx -> execute(tx, "NOTIFY orders"));
+                actions.add(tx -> {
                     var savepoint = tx.setSavepoint();
                     assertThrows(SQLException.class, () -> execute(tx, "INSERT INTO late VALUES (0)"));
                     tx.rollback(savepoint);
                 });
             }
             LockRequest cached = strict.request("late/allowed").cache(true);
-            for (var block : blocks) {
-                Request.Work<Hold, SQLException> work = hold -> Fence.run(db, hold, block);
+            for (var action : actions) {
+                Request.Work<Hold, SQLException> work = hold -> Fence.run(db, hold, action);
                 cached.allow(Warning.NO_TABLE).cache(true).use(work);
                 if (!url.contains("sqlite")) {
                     assertTrue(assertThrows(FenceException.class, () -> cached.use(work))

@@ -105,7 +105,7 @@ class OutageTest {
             assertThrows(UnavailableException.class, () -> guard.confirm(Duration.ZERO));
             Future<Boolean> waiting = startConfirm(guard);
             outage.step(most);
-            outage.client.clerk.step(outage.client.clerk.ticker::soon); // The next tick can be 5 s away.
+            outage.client.clerk.step(outage.client.clerk.ticker::scheduleSoon); // The next tick can be 5 s away.
             assertInstanceOf(LockLostException.class, failureOf(waiting));
             outage.end();
             assertFalse(guard.isValid() || brief.isValid());
@@ -164,12 +164,12 @@ class OutageTest {
                 begun.countDown();
                 get(end);
             };
-            Callable<Boolean> block = () -> {
+            Callable<Boolean> section = () -> {
                 outage.request("ends/block").use(work);
                 return true;
             };
             List<Future<?>> successes = List.of(
-                    inThread(block),
+                    inThread(section),
                     outage.request("ends/async").useAsync(guard -> {
                         begun.countDown();
                         return end;
@@ -227,7 +227,7 @@ class OutageTest {
     }
 
     @Test
-    void aSessionThatOpensLateRenewsItsLeaseBeforeItsFirstUse() throws Exception {
+    void aSessionThatOpensLateRenewsItsLeaseBeforeItsFirstAcquisition() throws Exception {
         AtomicReference<Clerk> clerk = new AtomicReference<>();
         AtomicLong leadMs = new AtomicLong();
         Builder builder = cluster.builder().lease(Duration.ofHours(1));

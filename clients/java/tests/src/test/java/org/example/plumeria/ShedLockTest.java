@@ -98,7 +98,7 @@ class ShedLockTest {
             Guard guard = PlumeriaLockProvider.currentGuard();
             step.set(5000);
             assertFalse(guard.isValid());
-            waitUntil(() -> client.clerk.get(() -> client.clerk.isLive && !guard.state.counts));
+            waitUntil(() -> client.clerk.get(() -> client.clerk.isLive && !guard.state.countsAsUser));
             assertEquals(Optional.empty(), other.tryAcquire("resumed"));
             lock.unlock();
             other.acquire("resumed", DEADLINE).close();

@@ -128,7 +128,7 @@ class TransferTest {
         Future<Guard> future = claim.acquireAsync();
         claim.clerk.settle();
         Outbox outbox = claim.clerk.openSession().outbox;
-        outbox.again.addAll(outbox.take());
+        outbox.resendQueue.addAll(outbox.take());
         future.cancel(false);
     }
 
@@ -181,12 +181,12 @@ class TransferTest {
         client.loseLocks();
         LockRequest claim = client.requestClaim(client.acquire("lost").transfer(HOUR));
         get(inThread(() -> assertThrows(InUseException.class, () -> claim.use(Duration.ZERO, Guard::check))));
-        Future<Boolean> block = inThread(() -> {
+        Future<Boolean> section = inThread(() -> {
             claim.use(Guard::check);
             return true;
         });
         waitUntil(() -> client.clerk.get(() -> !client.clerk.waiters.isEmpty()));
         assertThrows(LockLostException.class, view::unlock);
-        assertTrue(get(block));
+        assertTrue(get(section));
     }
 }

@@ -383,7 +383,7 @@ class WaitsTest {
                 tries.add(pool.acquireAsync(Duration.ZERO));
             }
             tries.add(client.semaphore("other line", 1).acquireAsync(Duration.ZERO));
-            return List.of(clerk.permitLines.get("line").size(), askingPermits(clerk));
+            return List.of(clerk.permitQueues.get("line").size(), askingPermits(clerk));
         });
         assertEquals(List.of(2 * count, 1L), placesAndAsks);
 
@@ -392,6 +392,6 @@ class WaitsTest {
             held.add(get(attempt));
         }
         held.forEach(Permit::close);
-        waitUntil(() -> clerk.get(() -> clerk.permits.isEmpty() && clerk.permitLines.isEmpty()));
+        waitUntil(() -> clerk.get(() -> clerk.permits.isEmpty() && clerk.permitQueues.isEmpty()));
     }
 }

@@ -86,7 +86,7 @@ class WarningsTest {
             client.semaphore("dropped/permit", 1).acquire();
             for (String kind : List.of("cached", "async", "permit")) {
                 waitUntil(() -> {
-                    client.clerk.step(client.clerk.ticker::soon);
+                    client.clerk.step(client.clerk.ticker::scheduleSoon);
                     System.gc();
                     Thread.sleep(500);
                     return count("dropped/" + kind, "garbage-collected") == 1;
@@ -99,22 +99,22 @@ class WarningsTest {
 
     @Test
     void eachSectionWaitingBehindAStaleOneIsReportedOnce(Plumeria client) throws Exception {
-        Function<Mode, Future<Integer>> block =
+        Function<Mode, Future<Integer>> startSection =
                 mode -> client.request("behind", mode).useAsync(guard -> CompletableFuture.completedFuture(1));
-        List<Future<Integer>> blocks = new ArrayList<>();
+        List<Future<Integer>> sections = new ArrayList<>();
         assertThrows(
                 LockLostException.class,
                 () -> client.request("behind", Mode.SHARED).use(guard -> {
-                    blocks.add(block.apply(Mode.EXCLUSIVE));
-                    blocks.add(block.apply(Mode.SHARED));
+                    sections.add(startSection.apply(Mode.EXCLUSIVE));
+                    sections.add(startSection.apply(Mode.SHARED));
                     client.clerk.step(() -> guard.state.lose(Loss.LEASE_ENDED));
-                    get(inThread(() -> blocks.add(block.apply(Mode.SHARED))));
-                    waitUntil(() -> count("behind", "still running") == blocks.size());
+                    get(inThread(() -> sections.add(startSection.apply(Mode.SHARED))));
+                    waitUntil(() -> count("behind", "still running") == sections.size());
                 }));
-        for (Future<Integer> waiting : blocks) {
+        for (Future<Integer> waiting : sections) {
             get(waiting);
         }
-        assertEquals(blocks.size(), count("behind", "still running"));
+        assertEquals(sections.size(), count("behind", "still running"));
     }
 
     @Test

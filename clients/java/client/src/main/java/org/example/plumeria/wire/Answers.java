@@ -22,7 +22,7 @@ public final class Answers {
             List<Notice> notices,
             boolean hasMore,
             long spreadMs,
-            boolean isCrowded,
+            boolean isNearLockLimit,
             @Nullable Long waitsVersion) {
         static Renewed read(Decoder in) throws ProtocolException {
             Decoder.require(in.number() == 1, "wrong number of renewed sessions");
@@ -36,9 +36,9 @@ public final class Answers {
                 hasMore = in.flag();
             }
             long spreadMs = in.number();
-            boolean isCrowded = in.flag();
+            boolean isNearLockLimit = in.flag();
             Decoder.require(in.number() == 1, "wrong number of versions");
-            return new Renewed(refusal, notices, hasMore, spreadMs, isCrowded, in.optional(Decoder::number));
+            return new Renewed(refusal, notices, hasMore, spreadMs, isNearLockLimit, in.optional(Decoder::number));
         }
     }
 

@@ -35,7 +35,7 @@ public final class Connection {
     /** The cluster id in the welcome from a member that does not belong to a cluster yet. */
     public static final UUID NO_CLUSTER = new UUID(0, 0);
 
-    private static final byte[] START = "PLUMERIA\1\0".getBytes(US_ASCII);
+    private static final byte[] MAGIC_AND_VERSION = "PLUMERIA\1\0".getBytes(US_ASCII);
     private static final int HELLO_BYTES = 51;
     private static final int WANTED_OFFSET = 35;
     private static final int WELCOME_BYTES = 37;
@@ -55,11 +55,11 @@ public final class Connection {
     private boolean allowsSpares;
     private long lastId;
     /** A response that has been read, but not taken. */
-    private volatile @Nullable Decoder arrived;
+    private volatile @Nullable Decoder bufferedResponse;
     /** The value of {@code System.nanoTime} when bytes last arrived. */
-    private volatile long lastHeard = System.nanoTime();
+    private volatile long lastReceivedAt = System.nanoTime();
 
-    private volatile @Nullable IOException closedBecause;
+    private volatile @Nullable IOException closeCause;
 
     /** Creates a socket without connecting it. */
     public Connection(Endpoint endpoint, SocketAddress address) throws IOException {
@@ -96,7 +96,7 @@ public final class Connection {
         in = new DataInputStream(new BufferedInputStream(new TimedInput(input)));
         byte[] frames = early.apply(this);
         ByteBuffer hello = ByteBuffer.allocate(HELLO_BYTES + frames.length).order(ByteOrder.LITTLE_ENDIAN);
-        write(hello.put(START)
+        write(hello.put(MAGIC_AND_VERSION)
                 .put((byte) 2)
                 .putLong(WANTED_OFFSET, wanted.bits())
                 .put(HELLO_BYTES, frames)
@@ -108,14 +108,15 @@ public final class Connection {
         byte[] start = in.readNBytes(WELCOME_BYTES);
         if (start.length >= 2 && start[0] == 0x15 && start[1] == 3) {
             if (hasTls) {
-                throw new SSLException("the member received unencrypted data; " + Balancer.NO_TERMINATION);
+                throw new SSLException("the member received unencrypted data; " + Balancer.NO_TLS_TERMINATION_HINT);
             }
             throw new SSLException("the member accepts only TLS, but this client has no certificate; "
                     + "set LOCK_CREDENTIALS, or LOCK_TLS_CERT, LOCK_TLS_KEY and LOCK_TLS_CA");
         }
-        if (start.length < WELCOME_BYTES || !Arrays.equals(start, 0, START.length, START, 0, START.length)) {
+        if (start.length < WELCOME_BYTES
+                || !Arrays.equals(start, 0, MAGIC_AND_VERSION.length, MAGIC_AND_VERSION, 0, MAGIC_AND_VERSION.length)) {
             throw new ProtocolException("the server does not speak Plumeria's protocol; "
-                    + (start.length == 0 ? Balancer.PASS_THROUGH : Balancer.NO_HTTP));
+                    + (start.length == 0 ? Balancer.PASS_THROUGH_HINT : Balancer.MEMBER_PORT_HINT));
         }
         ByteBuffer welcome = ByteBuffer.wrap(start).order(ByteOrder.LITTLE_ENDIAN);
         byte[] rest = in.readNBytes(Short.toUnsignedInt(welcome.getShort(35)));
@@ -142,7 +143,7 @@ public final class Connection {
 
     /** Time since the member last sent anything, even a partial frame, in ns. */
     public long quietTime() {
-        return System.nanoTime() - lastHeard;
+        return System.nanoTime() - lastReceivedAt;
     }
 
     public UUID cluster() {
@@ -191,28 +192,28 @@ public final class Connection {
      * has ended may still be blocked here. It then leaves the response for the connection's next user.
      */
     public synchronized void awaitResponse() throws IOException {
-        if (arrived == null) {
+        if (bufferedResponse == null) {
             int length = in.readInt();
             Decoder.require(length >= 0 && length <= BODY_MAX_BYTES, "a frame is too large");
             byte[] body = new byte[length];
             in.readFully(body);
-            arrived = new Decoder(body);
+            bufferedResponse = new Decoder(body);
         }
     }
 
     /** Takes the response without blocking. Call it after {@link #awaitResponse}. */
     public Decoder takeResponse() {
-        Decoder response = Objects.requireNonNull(arrived);
-        arrived = null;
+        Decoder response = Objects.requireNonNull(bufferedResponse);
+        bufferedResponse = null;
         return response;
     }
 
     /** Aborts all reads and writes without blocking. Returns the reason given to the first call. */
     public IOException close(IOException because) {
-        IOException first = closedBecause;
+        IOException first = closeCause;
         if (first == null) {
             first = because instanceof EOFException ? new EOFException("the server closed the connection") : because;
-            closedBecause = first;
+            closeCause = first;
         }
         try {
             channel.close();
@@ -231,7 +232,7 @@ public final class Connection {
         @Override
         public int read(byte[] bytes, int offset, int length) throws IOException {
             int count = super.read(bytes, offset, length);
-            lastHeard = System.nanoTime();
+            lastReceivedAt = System.nanoTime();
             return count;
         }
     }

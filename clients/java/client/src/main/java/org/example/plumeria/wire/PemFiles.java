@@ -29,7 +29,7 @@ import org.jspecify.annotations.Nullable;
 public final class PemFiles implements Supplier<SSLContext> {
     private static final List<String> NAMES =
             List.of("the TLS certificate (LOCK_TLS_CERT)", "the TLS key (LOCK_TLS_KEY)", "the TLS CA (LOCK_TLS_CA)");
-    private static final String DAMAGED =
+    private static final String DAMAGED_MESSAGE =
             "this certificate is damaged or unsupported; replace it with a fresh copy, or remove it";
 
     /** Either a file, or text from the credentials with a description in place of the path. */
@@ -49,7 +49,7 @@ public final class PemFiles implements Supplier<SSLContext> {
     private volatile SSLContext last;
     private volatile List<String> lastTexts = List.of();
     /** Expiry time of the current certificate, kept until the client has logged that it expired. */
-    private volatile Instant unreportedEnd = Instant.MAX;
+    private volatile Instant unreportedExpiry = Instant.MAX;
 
     /** Reads the files, or throws an {@link IllegalArgumentException} that identifies the unusable one. */
     public PemFiles(Path certificate, Path key, Path authority) {
@@ -80,7 +80,7 @@ public final class PemFiles implements Supplier<SSLContext> {
             }
             if (!texts.equals(lastTexts)) {
                 last = read(parts);
-                unreportedEnd = certificates(parts.get(0))[0].getNotAfter().toInstant();
+                unreportedExpiry = certificates(parts.get(0))[0].getNotAfter().toInstant();
                 lastTexts = texts;
             }
         } catch (IOException | GeneralSecurityException | IllegalArgumentException e) {
@@ -90,9 +90,9 @@ public final class PemFiles implements Supplier<SSLContext> {
                             "cannot reload the TLS files, so the client uses the previous ones until you fix them",
                             e);
         }
-        Instant end = unreportedEnd;
+        Instant end = unreportedExpiry;
         if (Instant.now().isAfter(end)) {
-            unreportedEnd = Instant.MAX;
+            unreportedExpiry = Instant.MAX;
             String line = "this client's certificate expired at " + end + ", so new connections fail; renew it";
             System.getLogger("org.example.plumeria").log(System.Logger.Level.WARNING, line);
         }
@@ -171,11 +171,11 @@ public final class PemFiles implements Supplier<SSLContext> {
         try {
             certificate = (X509Certificate) factory.generateCertificate(bytes);
         } catch (CertificateException e) {
-            throw section.problem(DAMAGED);
+            throw section.problem(DAMAGED_MESSAGE);
         }
         // The JDK ignores trailing bytes, such as those left by a duplicated line.
         if (bytes.available() > 0) {
-            throw section.problem(DAMAGED);
+            throw section.problem(DAMAGED_MESSAGE);
         }
         return certificate;
     }

@@ -49,7 +49,7 @@ public final class Driver {
     /** Each hold's loss signal. */
     private final Map<String, CountDownLatch> signals = new ConcurrentHashMap<>();
     /** The commands for each critical section started by {@code enter} or {@code job}. */
-    private final Map<String, BlockingQueue<String>> blocks = new ConcurrentHashMap<>();
+    private final Map<String, BlockingQueue<String>> sectionCommands = new ConcurrentHashMap<>();
 
     private volatile Duration grace = Duration.ZERO;
     private boolean isEnding;
@@ -130,9 +130,9 @@ public final class Driver {
     }
 
     private void serve(String command, String id, List<String> words) {
-        BlockingQueue<String> block = blocks.get(id);
-        if (block != null && List.of("nest", "release", "finish").contains(command)) {
-            block.add(command);
+        BlockingQueue<String> commands = sectionCommands.get(id);
+        if (commands != null && List.of("nest", "release", "finish").contains(command)) {
+            commands.add(command);
             return;
         }
         try {
@@ -264,17 +264,17 @@ public final class Driver {
     }
 
     /** A library call that runs work as a critical section. */
-    private interface Block {
+    private interface SectionRunner {
         void run(Request.Work<Guard, InterruptedException> work) throws InterruptedException;
     }
 
     /** Returns the answer to the command that ends the critical section, or "skipped" if the work does not run. */
-    private String runSection(String id, Block block) throws InterruptedException {
+    private String runSection(String id, SectionRunner runner) throws InterruptedException {
         String[] answer = {"skipped"};
         Request.Work<Guard, InterruptedException> work = guard -> {
             BlockingQueue<String> commands = new LinkedBlockingQueue<>();
             keep(id, guard);
-            blocks.put(id, commands);
+            sectionCommands.put(id, commands);
             respond(id, "granted " + guard.token());
             String command = commands.take();
             for (; command.equals("nest"); command = commands.take()) {
@@ -285,14 +285,14 @@ public final class Driver {
             answer[0] = command.equals("finish") ? "finished" : "released";
         };
         try {
-            block.run(work);
+            runner.run(work);
         } catch (LockLostException e) {
             if (!answer[0].equals("released")) {
                 throw e;
             }
             System.err.println(e.getMessage());
         } finally {
-            blocks.remove(id);
+            sectionCommands.remove(id);
             holds.remove(id);
             signals.remove(id);
         }

@@ -17,7 +17,7 @@ import org.jspecify.annotations.Nullable;
 /** A {@code lock-server dev} process. It exits when its input is closed, which also happens if the JVM dies. */
 final class Members {
     /** The binary extracted from the class path, which is kept until the JVM exits. */
-    private static @Nullable Path unpacked;
+    private static @Nullable Path unpackedBinary;
 
     final int count;
     final String endpoints;
@@ -35,7 +35,7 @@ final class Members {
     static Members launch(int count) {
         String program = System.getProperty("plumeria.server");
         try {
-            program = program != null ? program : defaultProgram();
+            program = program != null ? program : defaultBinary();
             Path errors = Files.createTempFile("plumeria", ".log");
             try {
                 ProcessBuilder command = new ProcessBuilder(
@@ -60,8 +60,8 @@ final class Members {
     }
 
     /** contrib/server-packages puts the binaries into the artifact. */
-    private static synchronized String defaultProgram() throws IOException {
-        if (unpacked == null) {
+    private static synchronized String defaultBinary() throws IOException {
+        if (unpackedBinary == null) {
             String platform = System.getProperty("os.name") + "-"
                     + System.getProperty("os.arch").replace("amd64", "x86_64");
             try (InputStream packed =
@@ -74,10 +74,10 @@ final class Members {
                 directory.toFile().deleteOnExit();
                 program.toFile().deleteOnExit();
                 Files.copy(packed, program);
-                unpacked = Files.setPosixFilePermissions(program, PosixFilePermissions.fromString("rwx------"));
+                unpackedBinary = Files.setPosixFilePermissions(program, PosixFilePermissions.fromString("rwx------"));
             }
         }
-        return unpacked.toString();
+        return unpackedBinary.toString();
     }
 
     synchronized void stop(int member) {

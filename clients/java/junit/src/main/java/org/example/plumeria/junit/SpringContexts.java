@@ -17,7 +17,7 @@ final class SpringContexts {
     private static final String ENDPOINTS = "plumeria.endpoints";
     private static final CacheAwareContextLoaderDelegate CACHE = new DefaultCacheAwareContextLoaderDelegate();
     /** The cluster for each context that a finished test class left in Spring's cache. */
-    private static final Map<ConfigurableApplicationContext, Members> KEPT = new HashMap<>();
+    private static final Map<ConfigurableApplicationContext, Members> CACHED_CONTEXT_CLUSTERS = new HashMap<>();
 
     final Members cluster;
     private final @Nullable String earlierEndpoints;
@@ -28,12 +28,12 @@ final class SpringContexts {
      * one.
      */
     SpringContexts(Class<?> test, @Nullable Members running, int count) {
-        synchronized (KEPT) {
-            Set<Members> unused = new HashSet<>(KEPT.values());
-            KEPT.keySet().removeIf(context -> !context.isActive());
-            unused.removeAll(KEPT.values());
+        synchronized (CACHED_CONTEXT_CLUSTERS) {
+            Set<Members> unused = new HashSet<>(CACHED_CONTEXT_CLUSTERS.values());
+            CACHED_CONTEXT_CLUSTERS.keySet().removeIf(context -> !context.isActive());
+            unused.removeAll(CACHED_CONTEXT_CLUSTERS.values());
             unused.forEach(Members::endLater);
-            Members kept = KEPT.get(cached(configuration(test)));
+            Members kept = CACHED_CONTEXT_CLUSTERS.get(cached(configuration(test)));
             cluster = running != null ? running : kept != null && kept.count == count ? kept : Members.launch(count);
         }
         earlierEndpoints = System.setProperty(ENDPOINTS, cluster.endpoints);
@@ -41,10 +41,10 @@ final class SpringContexts {
 
     /** Closes a cached context that has different endpoints, so that Spring reloads it. */
     void prepare(Class<?> test) {
-        synchronized (KEPT) {
+        synchronized (CACHED_CONTEXT_CLUSTERS) {
             for (var level = configuration(test); level != null; level = level.getParent()) {
                 var context = configurations.add(level) ? cached(level) : null;
-                if (context != null && !cluster.equals(KEPT.get(context))) {
+                if (context != null && !cluster.equals(CACHED_CONTEXT_CLUSTERS.get(context))) {
                     CACHE.closeContext(level, HierarchyMode.CURRENT_LEVEL);
                 }
             }
@@ -54,14 +54,14 @@ final class SpringContexts {
     /** Restores the system property. Returns whether a cached context still needs the cluster. */
     boolean finish() {
         System.getProperties().compute(ENDPOINTS, (key, own) -> earlierEndpoints);
-        synchronized (KEPT) {
+        synchronized (CACHED_CONTEXT_CLUSTERS) {
             for (MergedContextConfiguration configuration : configurations) {
                 var context = cached(configuration);
                 if (context != null) {
-                    KEPT.put(context, cluster);
+                    CACHED_CONTEXT_CLUSTERS.put(context, cluster);
                 }
             }
-            return KEPT.containsValue(cluster);
+            return CACHED_CONTEXT_CLUSTERS.containsValue(cluster);
         }
     }
 

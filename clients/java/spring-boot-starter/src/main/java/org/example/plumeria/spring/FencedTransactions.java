@@ -36,7 +36,7 @@ import org.springframework.util.ClassUtils;
  * Read-only transactions and tests that roll back are not affected.
  */
 public final class FencedTransactions {
-    private static final String ENCLOSED =
+    private static final String ENCLOSED_MESSAGE =
             "the fenced transaction must be the outermost one, but a transaction is already open and could commit after the lock is released; remove @Transactional from the method that takes the lock and from its callers. To run the method after another transaction commits, call it from an @Async @TransactionalEventListener";
     private static final String UNSUPPORTED_HIBERNATE =
             "the installed version of Hibernate lacks a class or method that the fenced transaction needs; use Hibernate up to version 7.4";
@@ -117,7 +117,7 @@ public final class FencedTransactions {
         }
         boolean followsOther = isAfterCompletion();
         if (TransactionSynchronizationManager.isActualTransactionActive() && !followsOther) {
-            throw new IllegalTransactionStateException(ENCLOSED);
+            throw new IllegalTransactionStateException(ENCLOSED_MESSAGE);
         }
         return Fence.whenConfirmed(hold, () -> attempt(hold, work, followsOther));
     }
@@ -167,7 +167,7 @@ public final class FencedTransactions {
         if (!status.isNewTransaction()) {
             // The manager has turned synchronization off. This call only leaves the outer transaction.
             manager.commit(status);
-            throw new IllegalTransactionStateException(ENCLOSED);
+            throw new IllegalTransactionStateException(ENCLOSED_MESSAGE);
         }
         T result;
         try {

@@ -32,14 +32,14 @@ final class LateListeners<T>
 
     private final ListableBeanFactory beans;
     private final Class<T> type;
-    private final Factory<T> make;
+    private final Factory<T> factory;
     private final CompletableFuture<List<? extends Listener>> listeners = new CompletableFuture<>();
     private volatile @Nullable Plumeria client;
 
     LateListeners(ListableBeanFactory beans, Class<T> type, Factory<T> make) {
         this.beans = beans;
         this.type = type;
-        this.make = make;
+        this.factory = make;
     }
 
     /** Without such a bean, the client gets no listener, so cached acquisitions stay as fast as possible. */
@@ -74,7 +74,8 @@ final class LateListeners<T>
 
     @Override
     public void afterSingletonsInstantiated() {
-        listeners.complete(make.apply(beans.getBeanProvider(type), () -> client).toList());
+        listeners.complete(
+                factory.apply(beans.getBeanProvider(type), () -> client).toList());
     }
 
     /** Frees the listener's thread if the application fails to start. */

@@ -44,7 +44,7 @@ final class TestSavepoint {
     }
 
     static <T extends @Nullable Object> T around(
-            PlatformTransactionManager manager, DataSource dataSource, Supplier<T> block) {
+            PlatformTransactionManager manager, DataSource dataSource, Supplier<T> work) {
         // This status only joins the test's transaction, so it needs no commit.
         TransactionStatus status = manager.getTransaction(null);
         boolean wasRollbackOnly = status.isRollbackOnly();
@@ -54,7 +54,7 @@ final class TestSavepoint {
             Savepoint savepoint = connection.setSavepoint();
             T result;
             try {
-                result = block.get();
+                result = work.get();
                 if (!wasRollbackOnly && status.isRollbackOnly()) {
                     throw new UnexpectedRollbackException(
                             "the fenced transaction was rolled back because it has been marked as rollback-only");
