@@ -22,7 +22,7 @@ from plumeria._mistakes import (
     report_loss,
     truth_of_lock,
 )
-from plumeria._outages import confirmed_async
+from plumeria._outages import wait_for_confirmation_async
 from plumeria._waiting import finishes_within, wait_async
 from plumeria.errors import LockLost
 
@@ -50,7 +50,7 @@ class AsyncHeld(_native.Held):
 
     async def confirm(self) -> None:
         """Like `Held.confirm`."""
-        await confirmed_async(self._confirm())
+        await wait_for_confirmation_async(self._confirm())
 
     async def publish(self, value: str) -> None:
         """Like `Held.publish`."""
@@ -58,7 +58,7 @@ class AsyncHeld(_native.Held):
 
     async def transfer(self, within: float) -> str:
         """Like `Held.transfer`. If the task is cancelled, the lock may stay parked."""
-        await confirmed_async(self._confirm_step())
+        await wait_for_confirmation_async(self._confirm_step())
         return await wait_async(_native.begin_transfer(self, within, all_sessions()))
 
     async def wait_lost(self, timeout: float | None = None) -> bool:
@@ -96,7 +96,7 @@ async def finish(released: Released, error: BaseException | None) -> None:
 async def _confirm_and_finish(ending: Ending) -> None:
     """Ends a successful section: waits while its locks are suspended, then releases."""
     try:
-        await confirmed_async(ending.confirm())
+        await wait_for_confirmation_async(ending.confirm())
     except BaseException as error:
         released = ending.release()
         # The confirmation's error explains the cause, so `LockLost` must not replace
@@ -170,7 +170,7 @@ class Awaiting[H: _native.Held](_native.Request):
 
     __slots__ = ()
     # The guard class whose empty instances an acquire fills in.
-    _empty: type[H]
+    _guard_type: type[H]
     _kind = "lock"
 
     async def _enter(self, task: int, frame: FrameType) -> list[H]:
@@ -181,7 +181,7 @@ class Awaiting[H: _native.Held](_native.Request):
         if self._client.hook is not None:
             # The hook needs a task in this loop, even if the lock is cached.
             self._client.hook.start(self._client)
-        locks = [self._empty()]
+        locks = [self._guard_type()]
         try:
             if self._take(locks[0], task, frame) is None:
                 await self._wait(locks, self._timeout, task, frame)
@@ -195,7 +195,7 @@ class Awaiting[H: _native.Held](_native.Request):
     ) -> None:
         """Waits for the grant, and fills `locks` with one guard per name."""
         self._client.prepare(takes_lock=self._kind == "lock")
-        locks += [self._empty() for _ in self._names[1:]]
+        locks += [self._guard_type() for _ in self._names[1:]]
         with self._client.waiting(self._names[0], self._kind):
             await wait_async(self._begin(locks, timeout, task, frame))
 
@@ -224,7 +224,7 @@ class Awaiting[H: _native.Held](_native.Request):
         task = task or current_task()
         if self._client.hook is not None:
             self._client.hook.start(self._client)
-        locks = [self._empty()]
+        locks = [self._guard_type()]
         try:
             if self._take(locks[0], task, None) is None:
                 await self._wait(locks, timeout, task, None)
@@ -290,7 +290,7 @@ class AsyncLock(_native.LockRequest, Awaiting[AsyncHeld]):
     """Like `Lock`, but for `async with`. Tasks can share this object."""
 
     __slots__ = ()
-    _empty = AsyncHeld
+    _guard_type = AsyncHeld
 
     async def __aenter__(self) -> AsyncHeld:
         locks = await self._enter(task_of_section(), sys._getframe(1))
@@ -323,7 +323,7 @@ class AsyncLockSet(_native.SetRequest, Awaiting[AsyncHeld]):
     """Like `LockSet`, but for `async with`."""
 
     __slots__ = ()
-    _empty = AsyncHeld
+    _guard_type = AsyncHeld
 
     async def __aenter__(self) -> dict[str, AsyncHeld]:
         locks = await self._enter(task_of_section(), sys._getframe(1))
@@ -331,4 +331,4 @@ class AsyncLockSet(_native.SetRequest, Awaiting[AsyncHeld]):
 
     async def confirm(self) -> None:
         """Like `LockSet.confirm`, but for the current task."""
-        await confirmed_async(self._confirm(current_task()))
+        await wait_for_confirmation_async(self._confirm(current_task()))

@@ -10,16 +10,21 @@ from typing import Any
 
 from plumeria import _native
 from plumeria._commit_statements import Statement, parse
-from plumeria._commit_uses import RELEASED, Transaction, Use, acquisitions_of_statement
+from plumeria._commit_uses import (
+    RELEASED_TEMPLATE,
+    LockedAccess,
+    Transaction,
+    acquisitions_of_statement,
+)
 from plumeria._mistakes import UnsafeTransaction, is_in_atomic, is_in_eager_task
 
 _REMEDY = (
     "acquire the lock first, and run atomic() or fenced() inside it. With "
     "ATOMIC_REQUESTS, also decorate the view with @transaction.non_atomic_requests"
 )
-_WROTE = RELEASED.format("wrote") + _REMEDY
-_READ = RELEASED.format("read") + _REMEDY
-_MAY_HAVE_WRITTEN = RELEASED.format("may have written") + _REMEDY
+_WROTE_MESSAGE = RELEASED_TEMPLATE.format("wrote") + _REMEDY
+_READ_MESSAGE = RELEASED_TEMPLATE.format("read") + _REMEDY
+_MAY_HAVE_WRITTEN_MESSAGE = RELEASED_TEMPLATE.format("may have written") + _REMEDY
 
 
 def install() -> None:
@@ -100,12 +105,12 @@ class _DjangoWrapper:
         transaction.note_statement()
         for held in acquisitions:
             if statement.kind == "read":
-                use = Use(held, _READ)
+                access = LockedAccess(held, _READ_MESSAGE)
             elif statement.kind == "unknown":
-                use = Use(held, _MAY_HAVE_WRITTEN)
+                access = LockedAccess(held, _MAY_HAVE_WRITTEN_MESSAGE)
             else:
-                use = Use(held, _WROTE, _protects_write(held))
-            transaction.uses[use] = None
+                access = LockedAccess(held, _WROTE_MESSAGE, _protects_write(held))
+            transaction.accesses[access] = None
 
     def _begin(self, connection: Any) -> Transaction:
         names = vars(connection).keys() & {"commit", "rollback"}

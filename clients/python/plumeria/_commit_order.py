@@ -15,14 +15,14 @@ _INSTALLERS = {
     "django.db": _commit_django.install,
     "sqlalchemy": _commit_sqlalchemy.install,
 }
-_watched: set[str] = set()
+_patched_modules: set[str] = set()
 
 
 def watch_frameworks() -> None:
     """Installs the hooks for the frameworks that the application has imported."""
     for module, install in _INSTALLERS.items():
-        if module in sys.modules and module not in _watched:
+        if module in sys.modules and module not in _patched_modules:
             # The module can be a stub, as in a documentation build.
             with contextlib.suppress(ImportError, AttributeError, TypeError):
                 install()
-            _watched.add(module)
+            _patched_modules.add(module)

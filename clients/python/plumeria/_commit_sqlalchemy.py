@@ -8,20 +8,23 @@ from typing import Any
 
 from plumeria import _native
 from plumeria._commit_statements import is_locking_read, parse, tables_read_by
-from plumeria._commit_uses import RELEASED, Transaction, Use, acquisitions_of_statement
-
-_FENCE_IT = (
-    "acquire the lock first, and run the transaction in `with fenced(db, held):`"
+from plumeria._commit_uses import (
+    RELEASED_TEMPLATE,
+    LockedAccess,
+    Transaction,
+    acquisitions_of_statement,
 )
-_USED = RELEASED.format("used a table") + _FENCE_IT
+
+_REMEDY = "acquire the lock first, and run the transaction in `with fenced(db, held):`"
+_USED_TABLE_MESSAGE = RELEASED_TEMPLATE.format("used a table") + _REMEDY
 _OLD_SNAPSHOT = (
     "a transaction read and wrote under the lock, but its snapshot is older than the "
-    "lock, so it can miss the previous holder's writes; " + _FENCE_IT
+    "lock, so it can miss the previous holder's writes; " + _REMEDY
 )
 # Dialects in which, by default, the first read establishes the transaction's snapshot.
 _MYSQL = ("mysql", "mariadb")
 # Maximum number of statements to keep from before a transaction first uses a lock.
-_UNLOCKED_MAX = 16
+_BEFORE_LOCK_MAX = 16
 
 
 def install() -> None:
@@ -50,7 +53,7 @@ class _AlchemyTransaction(Transaction):
         self._snapshot_at: int | None = None
         # For each table, an acquisition newer than the snapshot that has read from it.
         self._late_readers: dict[str, _native.Held] = {}
-        self._stale_write: Use | None = None
+        self._stale_write: LockedAccess | None = None
 
     def read(self, sql: str, acquisitions: list[_native.Held], now: int) -> None:
         tables = tables_read_by(sql)
@@ -66,19 +69,19 @@ class _AlchemyTransaction(Transaction):
 
     def write(self, table: str, acquisitions: list[_native.Held]) -> None:
         if (late := self._late_readers.get(table)) is not None:
-            self._stale_write = Use(late, _OLD_SNAPSHOT)
+            self._stale_write = LockedAccess(late, _OLD_SNAPSHOT)
         readers = self._readers.get(table, [])
         # A write under a new lock of its own does not depend on the readers' locks.
         has_new_lock = any(it not in readers for it in acquisitions)
         for held in acquisitions if has_new_lock else readers:
-            self.uses[Use(held, _USED)] = None
+            self.accesses[LockedAccess(held, _USED_TABLE_MESSAGE)] = None
 
     def follow_sqlite(self, connection: Any) -> None:
         """The SQLite driver defers BEGIN, so releasing the first savepoint commits."""
-        if self.uses and connection.dialect.name == "sqlite":
+        if self.accesses and connection.dialect.name == "sqlite":
             driver = connection.connection.driver_connection
             if not getattr(driver, "in_transaction", True):
-                self.uses.clear()
+                self.accesses.clear()
 
     def check(self) -> None:
         super().check()
@@ -93,7 +96,7 @@ _transactions: weakref.WeakKeyDictionary[Any, _AlchemyTransaction] = (
 # The time and text of each statement that a MySQL transaction runs before it uses a
 # lock. Most transactions never use one, so parsing these eagerly would slow down the
 # whole application.
-_unlocked: weakref.WeakKeyDictionary[Any, list[tuple[int, object]]] = (
+_before_lock: weakref.WeakKeyDictionary[Any, list[tuple[int, object]]] = (
     weakref.WeakKeyDictionary()
 )
 
@@ -110,10 +113,15 @@ def _on_statement(_cursor: object, sql: object, *rest: Any) -> None:
         return
     transaction = _transactions.get(root)
     if transaction is None and acquisitions:
-        transaction = _transactions[root] = _begin(connection, _unlocked.pop(root, []))
+        transaction = _transactions[root] = _begin(
+            connection, _before_lock.pop(root, [])
+        )
 
     if transaction is None:
-        if is_mysql and len(earlier := _unlocked.setdefault(root, [])) < _UNLOCKED_MAX:
+        if (
+            is_mysql
+            and len(earlier := _before_lock.setdefault(root, [])) < _BEFORE_LOCK_MAX
+        ):
             earlier.append((_native.tick(), sql))
     elif not transaction.is_autocommit:
         _follow(transaction, connection, sql, acquisitions)

@@ -6,7 +6,7 @@ from plumeria import _native
 from plumeria._commit_statements import Statement
 from plumeria._mistakes import BEFORE_COMMIT, report_transaction
 
-RELEASED = (
+RELEASED_TEMPLATE = (
     "a transaction {} under the lock, but the lock was released before the commit, so "
     "the next holder can miss its writes; "
 )
@@ -21,7 +21,7 @@ def acquisitions_of_statement() -> list[_native.Held]:
     return acquisitions
 
 
-class Use(NamedTuple):
+class LockedAccess(NamedTuple):
     """What to report if the acquisition ends before the commit."""
 
     held: _native.Held
@@ -44,8 +44,8 @@ class Transaction:
     def __init__(self) -> None:
         self._number = _native.tick()
         # Used as an ordered set.
-        self.uses: dict[Use, None] = {}
-        # The length of `uses` when each savepoint was set.
+        self.accesses: dict[LockedAccess, None] = {}
+        # The length of `accesses` when each savepoint was set.
         self._savepoints: dict[str, int] = {}
 
     def note_statement(self) -> None:
@@ -56,19 +56,19 @@ class Transaction:
 
     def follow_savepoints(self, statement: Statement) -> None:
         if statement.kind == "savepoint":
-            self._savepoints[statement.target] = len(self.uses)
+            self._savepoints[statement.target] = len(self.accesses)
         elif statement.kind == "release":
             self._savepoints.pop(statement.target, None)
         elif statement.kind == "rollback":
             # An unknown savepoint predates this object, and therefore all its entries.
-            while len(self.uses) > self._savepoints.get(statement.target, 0):
-                self.uses.popitem()
+            while len(self.accesses) > self._savepoints.get(statement.target, 0):
+                self.accesses.popitem()
 
     def check(self) -> None:
         """Call this just before the commit, and roll back if it raises."""
-        early = [use for use in self.uses if self._outlives(use.held)]
+        early = [it for it in self.accesses if self._outlives(it.held)]
         if early:
-            max(early, key=Use.rejects).report()
+            max(early, key=LockedAccess.rejects).report()
 
     def _outlives(self, held: _native.Held) -> bool:
         """Whether code that ran a statement in this transaction has released the lock.

@@ -17,7 +17,9 @@ if TYPE_CHECKING:
     from plumeria._native import Client, Operation, Revocation, Revocations
 
 _log = logging.getLogger("plumeria")
-_FAILED = "the revoke hook for %r failed; the client keeps the lock and tries again"
+_FAILURE_MESSAGE = (
+    "the revoke hook for %r failed; the client keeps the lock and tries again"
+)
 
 # The argument of the hook call that the current code belongs to. Tasks inherit it.
 _revocation: contextvars.ContextVar[Revocation] = contextvars.ContextVar("revocation")
@@ -82,7 +84,7 @@ class HookThread(Hook):
                     raise TypeError("on_revoke returned an awaitable; use AsyncClient")
         except BaseException:
             # Even SystemExit must not stop this thread, or no lock would be given back.
-            _log.exception(_FAILED, revocation.name)
+            _log.exception(_FAILURE_MESSAGE, revocation.name)
 
 
 class HookTask(Hook):
@@ -116,9 +118,9 @@ class HookTask(Hook):
                 assert task is not None
                 if task.cancelling():
                     raise
-                _log.exception(_FAILED, revocation.name)
+                _log.exception(_FAILURE_MESSAGE, revocation.name)
             except Exception:
-                _log.exception(_FAILED, revocation.name)
+                _log.exception(_FAILURE_MESSAGE, revocation.name)
 
     async def _next(self, queue: Revocations) -> Revocation | None:
         while True:

@@ -18,7 +18,7 @@ from plumeria._mistakes import (
     truth_of_lock,
     watching_loop,
 )
-from plumeria._outages import confirmed
+from plumeria._outages import wait_for_confirmation
 from plumeria._waiting import wait, wait_at_most
 from plumeria.errors import (
     InvalidArgument,
@@ -43,7 +43,7 @@ class Held(_native.Held):
             LockLost: The lock has been lost.
             Unavailable: The call would have to wait inside a fenced transaction.
         """
-        confirmed(self._confirm())
+        wait_for_confirmation(self._confirm())
 
     def publish(self, value: str) -> None:
         """Publishes a string of up to 1 KiB to watchers, until the lock is released.
@@ -68,7 +68,7 @@ class Held(_native.Held):
             TransferUnknown: The lock may be parked. The exception carries the ticket.
             PlumeriaError: After any other error, the lock is neither parked nor valid.
         """
-        confirmed(self._confirm_step())
+        wait_for_confirmation(self._confirm_step())
         return wait(_native.begin_transfer(self, within, all_sessions()))
 
     def wait_lost(self, timeout: float | None = None) -> bool:
@@ -122,7 +122,7 @@ class Blocking[H: _native.Held](_native.Request):
 
     __slots__ = ()
     # The guard class whose empty instances an acquire fills in.
-    _empty: type[H]
+    _guard_type: type[H]
     _kind = "lock"
 
     def _wait(
@@ -154,10 +154,10 @@ class Blocking[H: _native.Held](_native.Request):
                 expired, the exception is also a `LockTimeout`.
         """
         timeout = timeout_of(self, blocking, timeout)
-        locks = [self._empty()]
+        locks = [self._guard_type()]
         try:
             if self._take(locks[0], threading.get_ident(), None) is None:
-                locks += [self._empty() for _ in self._names[1:]]
+                locks += [self._guard_type() for _ in self._names[1:]]
                 self._wait(locks, timeout, None)
             if (handled := sys.exception()) is not None:
                 note_acquire_in_handler(self, handled)
@@ -233,7 +233,7 @@ class Lock(_native.LockRequest, Blocking[Held]):
     """
 
     __slots__ = ()
-    _empty = Held
+    _guard_type = Held
 
     def __enter__(self) -> Held:
         held = Held()
@@ -322,7 +322,7 @@ class LockSet(_native.SetRequest, Blocking[Held]):
     """
 
     __slots__ = ()
-    _empty = Held
+    _guard_type = Held
 
     def __enter__(self) -> dict[str, Held]:
         locks = [Held() for _ in self._names]
@@ -335,4 +335,4 @@ class LockSet(_native.SetRequest, Blocking[Held]):
 
     def confirm(self) -> None:
         """Like `Held.confirm`, for the set that this thread holds, or the only one."""
-        confirmed(self._confirm(threading.get_ident()))
+        wait_for_confirmation(self._confirm(threading.get_ident()))

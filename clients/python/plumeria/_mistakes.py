@@ -67,7 +67,7 @@ _TESTED_LOCK = (
     "lock:` or `if lock.acquire(blocking=False):` to acquire it, or `lock is not None` "
     "to test whether there is one"
 )
-_TEMPLATE = (
+_LITERAL_NAME_MESSAGE = (
     "placeholders in a lock name are not expanded, so all calls would share one lock; "
     "for one lock per {}, pass a function that builds the name from the arguments"
 )
@@ -140,11 +140,11 @@ def watching_loop(request: _native.Request) -> contextlib.AbstractContextManager
     """Wraps a blocking wait, and warns if it stalls an event loop."""
     if asyncio._get_running_loop() is None or request._allowed & _EVENT_LOOP.bit:
         return _UNWATCHED
-    return _timed(request._names[0])
+    return _warn_if_loop_stalls(request._names[0])
 
 
 @contextlib.contextmanager
-def _timed(name: str) -> Iterator[None]:
+def _warn_if_loop_stalls(name: str) -> Iterator[None]:
     began = time.monotonic()
     try:
         yield
@@ -178,7 +178,7 @@ def check_no_template(
     for name in request._names:
         for field in re.findall(r"\{(\w+)", name):
             if _has_parameter(function, field):
-                problem = _TEMPLATE.format(field)
+                problem = _LITERAL_NAME_MESSAGE.format(field)
                 raise _error(InvalidArgument, _LITERAL_NAME, problem, name)
 
 

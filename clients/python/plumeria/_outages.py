@@ -42,13 +42,13 @@ def is_in_transaction_of(connection: object) -> bool:
     return any(it.is_open and it.connection is connection for it in _enclosing.get())
 
 
-def confirmed(waiting: Operation[object] | None) -> None:
+def wait_for_confirmation(waiting: Operation[object] | None) -> None:
     """Blocks until a confirmation finishes. None means that it already succeeded."""
     if waiting is not None:
         wait(waiting)
 
 
-async def confirmed_async(waiting: Operation[object] | None) -> None:
-    """Async version of `confirmed`."""
+async def wait_for_confirmation_async(waiting: Operation[object] | None) -> None:
+    """Async version of `wait_for_confirmation`."""
     if waiting is not None:
         await wait_async(waiting)

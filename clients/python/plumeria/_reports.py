@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from plumeria._native import Client, Event
 
 _log = logging.getLogger("plumeria")
-_FAILED = "on_session_lost failed"
+_FAILURE_MESSAGE = "on_session_lost failed"
 
 
 class Reporter:
@@ -48,7 +48,7 @@ class Reporter:
             has_run(on_lost, on_lost(loss))
         except BaseException:
             # Even SystemExit must not stop this thread.
-            _log.exception(_FAILED)
+            _log.exception(_FAILURE_MESSAGE)
 
 
 class LoopReporter(Reporter):
@@ -71,7 +71,7 @@ class LoopReporter(Reporter):
                 if inspect.isawaitable(result := on_lost(loss)):
                     await result
             except Exception:
-                _log.exception(_FAILED)
+                _log.exception(_FAILURE_MESSAGE)
 
         def begin() -> None:
             task = asyncio.create_task(notify())

@@ -9,7 +9,7 @@ from plumeria import _native
 from plumeria._async_locks import Awaiting, current_task
 from plumeria._locks import Blocking
 from plumeria._mistakes import report_loss
-from plumeria._outages import confirmed, confirmed_async
+from plumeria._outages import wait_for_confirmation, wait_for_confirmation_async
 from plumeria._waiting import finishes_within, wait_at_most
 from plumeria.errors import LockLost
 
@@ -67,7 +67,7 @@ class Permit(_Permit):
 
     def confirm(self) -> None:
         """Like `Held.confirm`."""
-        confirmed(self._confirm())
+        wait_for_confirmation(self._confirm())
 
     def wait_lost(self, timeout: float | None = None) -> bool:
         """Like `Held.wait_lost`."""
@@ -81,7 +81,7 @@ class AsyncPermit(_Permit):
 
     async def confirm(self) -> None:
         """Like `Held.confirm`."""
-        await confirmed_async(self._confirm())
+        await wait_for_confirmation_async(self._confirm())
 
     async def wait_lost(self, timeout: float | None = None) -> bool:
         """Like `Held.wait_lost`."""
@@ -96,7 +96,7 @@ class Semaphore(_native.PermitRequest, Blocking[Permit]):
     """
 
     __slots__ = ()
-    _empty = Permit
+    _guard_type = Permit
     _kind = "permit"
 
     def __enter__(self) -> Permit:
@@ -137,7 +137,7 @@ class AsyncSemaphore(_native.PermitRequest, Awaiting[AsyncPermit]):
     """Like `Semaphore`, but for `async with`."""
 
     __slots__ = ()
-    _empty = AsyncPermit
+    _guard_type = AsyncPermit
     _kind = "permit"
 
     async def __aenter__(self) -> AsyncPermit:

@@ -103,7 +103,7 @@ class Session(_native.Client):
         """Call this before each operation that can open a session."""
         test = self.test_endpoints
         # Under a fixture, reject a client that has read a different `LOCK_ENDPOINTS`.
-        if test and self.default_endpoints not in (None, test, _variable()):
+        if test and self.default_endpoints not in (None, test, _endpoints_from_env()):
             raise InvalidArgument(_OTHER_CLUSTER)
         if "multiprocessing.util" in sys.modules:
             _exit.expect_exit_of_child()
@@ -238,7 +238,9 @@ class BaseClient:
             ("listener", listener),
         ]:
             if call is not None and not callable(call):
-                raise TypeError(f"{key} must be callable, not {_shown(call)}")
+                raise TypeError(
+                    f"{key} must be callable, not {_describe_argument(call)}"
+                )
         settings = Settings(
             endpoints,
             _script_name() if name is None else name,
@@ -294,7 +296,7 @@ class BaseClient:
         self._session.origin = weakref.ref(self), type(self), settings
         self._session.reporter = self._reporter(settings.on_session_lost)
         if settings.endpoints is None and settings.credentials is None:
-            self._session.default_endpoints = _variable()
+            self._session.default_endpoints = _endpoints_from_env()
         if settings.listener is not None:
             self._session.delivery = Delivery(settings.listener)
         if settings.on_revoke is not None:
@@ -304,7 +306,7 @@ class BaseClient:
         watch_frameworks()
 
 
-def _variable() -> str:
+def _endpoints_from_env() -> str:
     return os.environ.get("LOCK_ENDPOINTS", "")
 
 
@@ -336,7 +338,7 @@ def check_ticket(ticket: object) -> None:
         raise TypeError(f"the ticket must be a str, not {type(ticket).__name__}")
 
 
-def _shown(value: object) -> str:
+def _describe_argument(value: object) -> str:
     """Describes an invalid argument. A container or a long string may hold a secret."""
     is_short = isinstance(value, str) and len(value) <= _SHOWN_MAX
     return repr(value) if is_short or isinstance(value, int) else type(value).__name__
@@ -351,13 +353,15 @@ def _check_types(
 ) -> None:
     for key, value in values.items():
         if value is not None and not isinstance(value, types):
-            problem = f"{key} must be {expected} or None, not {_shown(value)}"
+            problem = (
+                f"{key} must be {expected} or None, not {_describe_argument(value)}"
+            )
             raise TypeError(problem) from None
 
 
 def _check_cache(cache: object) -> None:
     if not isinstance(cache, bool | None):
-        problem = f"cache must be True, False or None, not {_shown(cache)}"
+        problem = f"cache must be True, False or None, not {_describe_argument(cache)}"
         raise TypeError(problem) from None
 
 

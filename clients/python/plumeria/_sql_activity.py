@@ -18,22 +18,22 @@ from plumeria._sql_fence import (
 # Unless the client is strict, only the process's first `_FIRST` fenced transactions are
 # examined, and then one in every `_INTERVAL`.
 _FIRST, _INTERVAL = 100, 101
-_UNUSED = (
+_NO_TABLE_MESSAGE = (
     "the fenced transaction did not access any table, so the fence protected "
     "nothing; run your statements on the connection that you pass to fenced(). With "
     "`async with` or an Adapter, use the tx from `fenced(db, held) as tx` instead"
 )
 
-_numbers = itertools.count(1)
+_transaction_numbers = itertools.count(1)
 
 
-def before_block(
+def before_body(
     dialect: Dialect, presentations: list[Presentation]
 ) -> Steps[int | None]:
     """Returns the activity count of an idle transaction, or None to skip the check."""
     if dialect == "sqlite" or any(map(_allows_unused_transaction, presentations)):
         return None
-    number = next(_numbers)
+    number = next(_transaction_numbers)
     is_sampled = number <= _FIRST or number % _INTERVAL == 0
     if not (is_sampled or _is_strict(presentations)):
         return None
@@ -44,7 +44,7 @@ def before_block(
     return (yield from _mysql_activity()) + 2
 
 
-def after_block(
+def after_body(
     dialect: Dialect,
     passage: Passage,
     presentations: list[Presentation],
@@ -52,7 +52,7 @@ def after_block(
 ) -> Steps[None]:
     """Raises if the `with` block ended the transaction, and reports if it did nothing.
 
-    `idle` is the value returned by `before_block`.
+    `idle` is the value returned by `before_body`.
     """
     activity = None
     if idle is not None and dialect == "postgresql":
@@ -71,7 +71,10 @@ def after_block(
         activity = yield from _mysql_activity()
     if int(activity) == idle:
         report_transaction(
-            NO_TABLE, _UNUSED, presentations[0].name, _is_strict(presentations)
+            NO_TABLE,
+            _NO_TABLE_MESSAGE,
+            presentations[0].name,
+            _is_strict(presentations),
         )
 
 

@@ -126,7 +126,7 @@ class Adapted(Database):
         with self.transaction():
             self.perform(work)
 
-    def before_block(self, passage: Passage) -> None:
+    def before_body(self, passage: Passage) -> None:
         self.perform(self.adapter._set_tag(passage))
 
 

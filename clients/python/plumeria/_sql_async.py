@@ -15,8 +15,8 @@ from plumeria._sql_cleanup import (
     free_psycopg_async,
 )
 from plumeria._sql_drivers import (
-    END_IT_FIRST,
     OPEN_IN_LIBPQ,
+    OPEN_TRANSACTION_REMEDY,
     packages_of,
     positional,
     psycopg_cursor,
@@ -101,7 +101,7 @@ class _Psycopg(AsyncDatabase):
         db = self.connection
         reject_pipeline(db)
         if db.info.transaction_status in OPEN_IN_LIBPQ:
-            raise UnsafeTransaction(ENCLOSED + END_IT_FIRST)
+            raise UnsafeTransaction(ENCLOSED + OPEN_TRANSACTION_REMEDY)
         had_autocommit = db.autocommit
         has_begun = False
         await db.set_autocommit(False)

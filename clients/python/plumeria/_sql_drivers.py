@@ -17,7 +17,7 @@ from plumeria import _sql_fence as steps
 from plumeria._sql_cleanup import free_psycopg
 from plumeria._sql_fence import Dialect, Passage, Result, Steps, UnsafeTransaction
 
-END_IT_FIRST = (
+OPEN_TRANSACTION_REMEDY = (
     "call commit() or rollback() first, even after a read. If fenced() calls are "
     "nested, pass all the locks to the outer call instead"
 )
@@ -114,17 +114,17 @@ class Database:
             "pass the driver's own connection, or use it through SQLAlchemy"
         )
 
-    def before_block(self, passage: Passage) -> None:
+    def before_body(self, passage: Passage) -> None:
         self.perform(steps.set_tag(self.dialect))
 
-    def after_block(self) -> None:
+    def after_body(self) -> None:
         """Lets a framework finish the application's work before the tag is checked."""
 
 
 class _Driver(Database):
     """Turns autocommit off, so that statements after a stray commit can roll back."""
 
-    remedy = END_IT_FIRST
+    remedy = OPEN_TRANSACTION_REMEDY
 
     def create(self, work: Steps[None]) -> None:
         # This call must not leave a new transaction open. SQLite automatically commits
@@ -141,7 +141,7 @@ class _Driver(Database):
         try:
             if had_autocommit:
                 self.set_autocommit(False)
-            with self.block():
+            with self.commit_or_roll_back():
                 yield
         finally:
             is_closed = getattr(self.connection, "closed", False)
@@ -152,7 +152,7 @@ class _Driver(Database):
                     self.set_autocommit(True)
 
     @contextlib.contextmanager
-    def block(self) -> Iterator[None]:
+    def commit_or_roll_back(self) -> Iterator[None]:
         """Runs a transaction that commits on success, or rolls back on an exception."""
         try:
             self.begin()
@@ -182,7 +182,7 @@ class _Psycopg(_Driver):
         return psycopg_cursor(self.connection, psycopg.Cursor, psycopg.ClientCursor)
 
     @contextlib.contextmanager
-    def block(self) -> Iterator[None]:
+    def commit_or_roll_back(self) -> Iterator[None]:
         # psycopg's block rejects commit() and rollback() before they take effect.
         with self.connection.transaction():
             try:

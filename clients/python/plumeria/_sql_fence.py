@@ -68,7 +68,7 @@ _CARDINALITY_VIOLATION = "21000"
 _CONFLICTS = ("40001", "40P01", 1020, 1213)
 # IF NOT EXISTS alone would require the CREATE privilege, and can fail when two workers
 # race.
-_IF_ABSENT = f"""DO $$ BEGIN
+_CREATE_IF_ABSENT = f"""DO $$ BEGIN
     IF to_regclass('{{schema}}.plumeria_fences') IS NOT NULL THEN RETURN; END IF;
     {sql.POSTGRESQL_CREATE_IN_SCHEMA};
 EXCEPTION WHEN unique_violation OR duplicate_table OR duplicate_object THEN NULL;
@@ -233,7 +233,7 @@ def _present_in_postgresql(presentations: list[Presentation]) -> Steps[Passage]:
             raise UnsafeTransaction(_WRONG_TABLE)
         for presentation, row in zip(batch, found.rows, strict=True):
             _, seen, written, tag = _own_row([row], presentation)
-            _judge(presentation, seen, written)
+            _check_tokens(presentation, seen, written)
     return Passage(tag)
 
 
@@ -263,7 +263,7 @@ def _present_in_sqlite(presentations: list[Presentation]) -> Steps[Passage]:
         yield sql.SQLITE_RAISE, presentation.values()
         found = yield sql.SQLITE_READ, presentation.values()
         _, seen, written = _own_row(found.rows, presentation)
-        _judge(presentation, seen, written)
+        _check_tokens(presentation, seen, written)
     return Passage()
 
 
@@ -291,7 +291,7 @@ def _present_in_mysql(presentations: list[Presentation]) -> Steps[Passage]:
         )
         if not is_innodb:
             raise UnsafeTransaction(_WRONG_TABLE)
-        _judge(presentation, seen, written)
+        _check_tokens(presentation, seen, written)
         updated = yield sql.MYSQL_RAISE, values | {"uses": uses}
         if updated.row_count != 1:
             raise UnsafeTransaction(_OLD_SNAPSHOT)
@@ -308,7 +308,7 @@ def _own_row(
     return rows[0]
 
 
-def _judge(presentation: Presentation, seen: int, written: int) -> None:
+def _check_tokens(presentation: Presentation, seen: int, written: int) -> None:
     """Raises if a conflicting holder with a higher token has passed the fence."""
     held = presentation.held
     name = presentation.name
@@ -402,7 +402,7 @@ def create(dialect: Dialect, schema: str | None) -> Steps[None]:
             raise InvalidArgument(
                 f"schema= must contain only letters, digits, _ and -, not {schema!r}"
             )
-        yield _IF_ABSENT.format(schema=f'"{schema}"'), {}
+        yield _CREATE_IF_ABSENT.format(schema=f'"{schema}"'), {}
     elif dialect == "postgresql":
         yield sql.POSTGRESQL_CREATE, {}
     elif dialect == "sqlite":

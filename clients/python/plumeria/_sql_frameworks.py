@@ -7,7 +7,7 @@ import weakref
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from plumeria._sql_drivers import END_IT_FIRST, Database, dialect_of
+from plumeria._sql_drivers import OPEN_TRANSACTION_REMEDY, Database, dialect_of
 from plumeria._sql_fence import (
     ENCLOSED,
     ENDED,
@@ -66,7 +66,7 @@ class Django(Database):
                 raise UnsafeTransaction(_ENCLOSED_IN_DJANGO) from error
             yield
 
-    def after_block(self) -> None:
+    def after_body(self) -> None:
         if self.connection.needs_rollback:
             raise UnsafeTransaction(_MARKED_FOR_ROLLBACK)
 
@@ -128,7 +128,7 @@ class Alchemy(Database):
         self.is_in_test = outer is not None and outer in test_transactions
         is_open = self.is_session and self.connection.in_transaction()
         if is_open or (outer is not None and not self.is_in_test):
-            raise UnsafeTransaction(ENCLOSED + END_IT_FIRST)
+            raise UnsafeTransaction(ENCLOSED + OPEN_TRANSACTION_REMEDY)
         # If the fence rejected us later, the rollback would discard these changes.
         sessions = self.unchanged_sessions()
         try:
@@ -176,7 +176,7 @@ class Alchemy(Database):
                 stack.callback(event.remove, self.connection, "after_begin", check)
             yield
 
-    def before_block(self, passage: Passage) -> None:
+    def before_body(self, passage: Passage) -> None:
         if self.dialect == "postgresql":
             # Asking the driver saves a round trip.
             has_begun = not getattr(self.core().connection, "autocommit", False)
@@ -186,9 +186,9 @@ class Alchemy(Database):
             has_begun = self.is_open()
         if not has_begun:
             raise UnsafeTransaction(_AUTOCOMMIT)
-        super().before_block(passage)
+        super().before_body(passage)
 
-    def after_block(self) -> None:
+    def after_body(self) -> None:
         if not self.begun.is_active:
             raise UnsafeTransaction(ENDED)
         for session in self.sessions():

@@ -19,11 +19,11 @@ from plumeria._sql_cleanup import (
     uninterrupted,
 )
 
-_LATE = (
+_LATE_STATEMENT_MESSAGE = (
     "the fenced transaction has already ended; await every statement inside the "
     "`async with` block"
 )
-_COMMIT = (
+_COMMIT_MESSAGE = (
     "the fenced transaction commits automatically; remove the commit from the "
     "`async with` block"
 )
@@ -49,7 +49,7 @@ class Gate:
         # For each admitted statement: its task (None for a synchronous call), and how
         # many times that task had been cancelled before.
         self._running: list[tuple[asyncio.Task[Any] | None, int]] = []
-        self._has_ended_one = asyncio.Event()
+        self._statement_ended = asyncio.Event()
         # The task that exits the `with` block.
         self._owner: object = None
         # The application's exception, if it led to a disconnect. The rollback then
@@ -63,7 +63,7 @@ class Gate:
         """Wraps one statement."""
         is_checker = self.checker and asyncio.current_task() is self.checker
         if not (self.is_open or is_checker):
-            raise UnsafeTransaction(_LATE)
+            raise UnsafeTransaction(_LATE_STATEMENT_MESSAGE)
         entry = (task, _cancellations(task))
         self._running.append(entry)
         try:
@@ -71,10 +71,10 @@ class Gate:
         finally:
             self._running.remove(entry)
             if not self.is_open:
-                self._has_ended_one.set()
+                self._statement_ended.set()
 
     @contextlib.asynccontextmanager
-    async def block(self, canceller: Canceller) -> AsyncIterator[None]:
+    async def wrap_body(self, canceller: Canceller) -> AsyncIterator[None]:
         """Wraps the application's `with` block. No admitted statement outlives it."""
         try:
             try:
@@ -85,11 +85,11 @@ class Gate:
             await self._wait_for_others()
         except BaseException as error:
             # A rollback fails or blocks while a statement is running.
-            if self._others() or canceller.is_pending():
+            if self._other_tasks() or canceller.is_pending():
                 await uninterrupted(self._end_statements(canceller, error))
             raise
 
-    def _others(self) -> list[asyncio.Task[Any]]:
+    def _other_tasks(self) -> list[asyncio.Task[Any]]:
         """The tasks running a statement, except the one that exits the `with` block.
 
         That task may have a statement open in a suspended generator, and must not wait
@@ -98,9 +98,9 @@ class Gate:
         return [task for task, _ in self._running if task and task is not self._owner]
 
     async def _wait_for_others(self) -> None:
-        while self._others():
-            self._has_ended_one.clear()
-            await self._has_ended_one.wait()
+        while self._other_tasks():
+            self._statement_ended.clear()
+            await self._statement_ended.wait()
 
     async def _end_statements(self, canceller: Canceller, error: BaseException) -> None:
         """Stops the remaining statements after a failure or cancellation."""
@@ -121,12 +121,12 @@ class Gate:
         if canceller.disconnect():
             self.cause_of_disconnect = error
             # SQLAlchemy may still be waiting for the cancellation, to close gracefully.
-            for task in self._others():
+            for task in self._other_tasks():
                 task.cancel()
         await self._wait_for_others()
 
     async def _cancel_others(self, canceller: Canceller) -> None:
-        for task in self._others():
+        for task in self._other_tasks():
             # A second cancellation would interrupt the driver's cleanup.
             was_cancelled = (task, _cancellations(task)) not in self._running
             if not was_cancelled:
@@ -139,11 +139,11 @@ class Gate:
 
         def call(*args: Any, **kwargs: Any) -> Any:
             if method.__name__ == "commit":
-                raise UnsafeTransaction(_COMMIT)
+                raise UnsafeTransaction(_COMMIT_MESSAGE)
             with self.admit():
                 result = method(*args, **kwargs)
             is_lazy = inspect.iscoroutine(result)
-            return self._run(result) if is_lazy else self._derived(result)
+            return self._run(result) if is_lazy else self._guard_result(result)
 
         return call
 
@@ -156,13 +156,13 @@ class Gate:
                     break
             else:
                 return
-        raise UnsafeTransaction(_LATE)
+        raise UnsafeTransaction(_LATE_STATEMENT_MESSAGE)
 
     async def _run(self, statement: Coroutine[Any, Any, Any]) -> Any:
         with contextlib.closing(statement), self.admit(asyncio.current_task()):
-            return self._derived(await statement)
+            return self._guard_result(await statement)
 
-    def _derived(self, result: Any) -> Any:
+    def _guard_result(self, result: Any) -> Any:
         """Puts a call's result behind the gate if it can run statements.
 
         This applies to cursors, prepared statements and a session's connection.

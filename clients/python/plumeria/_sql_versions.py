@@ -61,9 +61,9 @@ def check_version(connection: object) -> None:
 @functools.cache
 def _check_package(package: str) -> None:
     library, attribute, minimum = _OLDEST[package]
-    installed = _numbers(getattr(sys.modules.get(package), attribute, ""))
+    installed = _parse_version(getattr(sys.modules.get(package), attribute, ""))
     # A library that no longer has the attribute must be a recent version.
-    if installed and installed < _numbers(minimum):
+    if installed and installed < _parse_version(minimum):
         raise UnsafeTransaction(
             f"{library} {'.'.join(map(str, installed))} is too old for a reliable "
             f"fence; upgrade it to version {minimum} or later"
@@ -71,7 +71,7 @@ def _check_package(package: str) -> None:
     if package not in _HIGHEST:
         return
     highest, *internals = _HIGHEST[package]
-    is_newer = not installed or installed[:2] > _numbers(highest)
+    is_newer = not installed or installed[:2] > _parse_version(highest)
     if is_newer and not all(map(_exists, internals)):
         raise UnsafeTransaction(
             f"the installed version of {library} has changed internals that the fence "
@@ -87,6 +87,6 @@ def _exists(name: str) -> bool:
     return True
 
 
-def _numbers(version: object) -> list[int]:
+def _parse_version(version: object) -> list[int]:
     """Extracts major, minor and patch numbers from a version string or tuple."""
     return [int(number) for number in re.findall(r"\d+", str(version))[:3]]

@@ -71,7 +71,7 @@ def lock_state(row: LockRow) -> LockState:
     )
 
 
-def _edited[Entry](
+def _apply_edits[Entry](
     entries: tuple[Entry, ...], edit: Edit, entry: Callable[..., Entry]
 ) -> tuple[Entry, ...]:
     remove, insert = edit
@@ -99,7 +99,7 @@ class WatchEvent:
     lock: LockState | None
 
 
-class _Watching:
+class _BaseWatch:
     def __init__(self, session: Session, name: str, prefix: bool) -> None:
         self._session = session
         self._name = name
@@ -132,8 +132,8 @@ class _Watching:
             old = self._lock(name)
             lock = LockState(
                 name,
-                _edited(old.holders, holders, Holder),
-                _edited(old.waiters, waiters, Waiter),
+                _apply_edits(old.holders, holders, Holder),
+                _apply_edits(old.waiters, waiters, Waiter),
             )
             if lock.holders or lock.waiters:
                 self._locks[name] = lock
@@ -146,7 +146,7 @@ class _Watching:
         return self._locks.get(name) or LockState(name)
 
 
-class Watch(_Watching):
+class Watch(_BaseWatch):
     """An infinite iterator of `WatchEvent`, as returned by `Client.watch`."""
 
     def __iter__(self) -> Watch:
@@ -166,7 +166,7 @@ class Watch(_Watching):
         return self._apply(update[0]) or self.poll(timeout)
 
 
-class AsyncWatch(_Watching):
+class AsyncWatch(_BaseWatch):
     """Like `Watch`, but for `async for`. Cancelling a wait never drops an event."""
 
     def __aiter__(self) -> AsyncWatch:

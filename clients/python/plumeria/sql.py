@@ -23,9 +23,9 @@ from plumeria import _sql_fence as steps
 from plumeria._native import Held, Revocation
 from plumeria._outages import (
     FencedTransaction,
-    confirmed,
-    confirmed_async,
     is_in_transaction_of,
+    wait_for_confirmation,
+    wait_for_confirmation_async,
 )
 from plumeria._sql_adapters import Adapted, Adapter, async_adapted
 from plumeria._sql_async import async_driver, async_sqlalchemy, canceller_of
@@ -114,7 +114,7 @@ class fenced:
         self._locks = (held, *others)
         self._is_unused = True
 
-    def _use(self) -> list[steps.Presentation]:
+    def _take_presentations(self) -> list[steps.Presentation]:
         if not self._is_unused:
             raise RuntimeError("call fenced() again for each transaction")
         self._is_unused = False
@@ -128,14 +128,14 @@ class fenced:
         return steps.presentations_of(self._locks)
 
     def __enter__(self) -> Any:
-        presentations = self._use()
+        presentations = self._take_presentations()
         conflicts = itertools.count(1)
         while True:
             for held in steps.with_grace(presentations):
-                confirmed(held._confirm_step())
-            self._block = _block(self._connection, presentations)
+                wait_for_confirmation(held._confirm_step())
+            self._manager = _run_fenced(self._connection, presentations)
             try:
-                handle = self._block.__enter__()
+                handle = self._manager.__enter__()
                 break
             except Exception as error:
                 if not _should_retry(error, conflicts):
@@ -145,17 +145,17 @@ class fenced:
 
     def __exit__(self, *error: Any) -> None:
         self._fenced_transaction.close()
-        self._block.__exit__(*error)
+        self._manager.__exit__(*error)
 
     async def __aenter__(self) -> Any:
-        presentations = self._use()
+        presentations = self._take_presentations()
         conflicts = itertools.count(1)
         while True:
             for held in steps.with_grace(presentations):
-                await confirmed_async(held._confirm_step())
-            self._async_block = _async_block(self._connection, presentations)
+                await wait_for_confirmation_async(held._confirm_step())
+            self._async_manager = _run_fenced_async(self._connection, presentations)
             try:
-                handle = await self._async_block.__aenter__()
+                handle = await self._async_manager.__aenter__()
                 break
             except Exception as error:
                 if not _should_retry(error, conflicts):
@@ -165,7 +165,7 @@ class fenced:
 
     async def __aexit__(self, *error: Any) -> None:
         self._fenced_transaction.close()
-        await self._async_block.__aexit__(*error)
+        await self._async_manager.__aexit__(*error)
 
     def __del__(self) -> None:
         if self._is_unused:
@@ -184,43 +184,43 @@ def _should_retry(error: Exception, conflicts: Iterator[int]) -> bool:
 
 
 @contextlib.contextmanager
-def _block(
+def _run_fenced(
     connection: object, presentations: list[steps.Presentation]
 ) -> Iterator[Any]:
     """One attempt: begins, passes the fence, runs the `with` block, and commits."""
     database = _open(connection, None)
     with database.transaction():
         passage = database.present(presentations)
-        database.before_block(passage)
+        database.before_body(passage)
         idle = None
         # PostgreSQL counts each table only once, and the test may already have used it.
         if not (database.is_in_test and database.dialect == "postgresql"):
             idle = database.perform(
-                activity.before_block(database.dialect, presentations)
+                activity.before_body(database.dialect, presentations)
             )
         yield database.handle
-        database.after_block()
+        database.after_body()
         database.perform(
-            activity.after_block(database.dialect, passage, presentations, idle)
+            activity.after_body(database.dialect, passage, presentations, idle)
         )
 
 
 @contextlib.asynccontextmanager
-async def _async_block(
+async def _run_fenced_async(
     connection: object, presentations: list[steps.Presentation]
 ) -> AsyncIterator[Any]:
-    """Like `_block`, with a gate that rejects tasks that outlive the `with` block."""
+    """Like `_run_fenced`, with a gate for tasks that outlive the `with` block."""
     gate = Gate()
     if owner := async_sqlalchemy(connection):
-        # This object wraps a synchronous one, so `_block` can run through `run_sync`.
-        block = await owner.run_sync(_block, presentations)
+        # This object wraps a synchronous one, so `run_sync` can run `_run_fenced`.
+        block = await owner.run_sync(_run_fenced, presentations)
         async with contextlib.AsyncExitStack() as stack:
             await owner.run_sync(lambda _: block.__enter__())
             stack.push_async_exit(
                 lambda *error: owner.run_sync(lambda _: block.__exit__(*error))
             )
             driver = await owner.run_sync(lambda it: Alchemy(it).driver_connection())
-            async with gate.block(canceller_of(driver)):
+            async with gate.wrap_body(canceller_of(driver)):
                 yield View(owner, gate)
         return
 
@@ -229,15 +229,15 @@ async def _async_block(
     async with database.transaction():
         passage = await database.perform(steps.present(dialect, presentations))
         await database.perform(database.set_tag(passage))
-        idle = await database.perform(activity.before_block(dialect, presentations))
-        async with gate.block(canceller_of(database.driver_connection())):
+        idle = await database.perform(activity.before_body(dialect, presentations))
+        async with gate.wrap_body(canceller_of(database.driver_connection())):
             yield database.lend(gate)
 
         # The gate is closed, but must still admit the fence's own final statements.
         gate.checker = asyncio.current_task()
         try:
             await database.perform(
-                activity.after_block(dialect, passage, presentations, idle)
+                activity.after_body(dialect, passage, presentations, idle)
             )
         finally:
             gate.checker = None

@@ -94,7 +94,7 @@ class Cluster:
         # The cluster shuts down when this process closes the pipe or dies.
         arguments = ["dev", "--base-port=0", f"--replicas={members}"]
         arguments += ["--control", "--restart"]
-        self._turn = threading.Lock()
+        self._command_lock = threading.Lock()
         self._owner_pid = os.getpid()
         self._stopped_members: set[int] = set()
         with tempfile.TemporaryFile("w+", errors="replace") as errors:
@@ -138,7 +138,7 @@ class Cluster:
             raise PlumeriaError(f"'{line}' failed: the parent process owns the cluster")
         assert self._process.stdin is not None and self._process.stdout is not None
         answer = ""
-        with self._turn, contextlib.suppress(BrokenPipeError):
+        with self._command_lock, contextlib.suppress(BrokenPipeError):
             if self._process.poll() is None:
                 print(line, file=self._process.stdin, flush=True)
                 answer = self._process.stdout.readline().strip()

@@ -18,7 +18,7 @@ def dependency(lock):
         yield held
 
 
-def bare_dependency(lock):
+def manual_dependency(lock):
     lock.acquire()
     yield lock.held
     lock.release()
@@ -30,7 +30,7 @@ def on_new_thread(function):
         return pool.submit(lambda: (threading.get_ident(), function())).result(TIMEOUT)
 
 
-@pytest.mark.parametrize("take", [dependency, bare_dependency])
+@pytest.mark.parametrize("take", [dependency, manual_dependency])
 def test_a_thread_that_reuses_an_exited_threads_id_does_not_own_the_lock(
     client, name, take
 ):
@@ -54,7 +54,7 @@ def is_released(lock):
     return False
 
 
-@pytest.mark.parametrize("take", [dependency, bare_dependency])
+@pytest.mark.parametrize("take", [dependency, manual_dependency])
 def test_a_second_request_on_the_holders_thread_is_rejected(client, name, take):
     # An earlier acquisition in the parent context must not hide the mistake.
     with client.rlock(name):
@@ -101,7 +101,7 @@ NESTINGS = {
 
 
 @pytest.mark.parametrize("nesting", NESTINGS)
-@pytest.mark.parametrize("take", [dependency, bare_dependency])
+@pytest.mark.parametrize("take", [dependency, manual_dependency])
 def test_nested_code_reenters(client, name, take, nesting):
     locked, entered = contextlib.contextmanager(take), []
 

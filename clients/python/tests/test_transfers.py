@@ -90,23 +90,25 @@ def test_a_transfer_needs_no_release(client: Client, name: str) -> None:
 
 
 def test_a_rejected_transfer_keeps_the_lock(client: Client, name: str) -> None:
-    def refuse(held: plumeria.Held, cause: str, within: float = HOUR) -> None:
+    def expect_rejection(held: plumeria.Held, cause: str, within: float = HOUR) -> None:
         with pytest.raises(InvalidArgument, match=cause):
             held.transfer(within)
         assert held.valid
 
     with client.rlock(name) as held:
-        refuse(held, "reentrant")
+        expect_rejection(held, "reentrant")
     with client.lock(name) as held:
         for within in (0, -1, HOUR + 1, float("nan"), float("inf")):
-            refuse(held, "within", within)
+            expect_rejection(held, "within", within)
         with client.rlock(name):
-            refuse(held, "reentrant")
+            expect_rejection(held, "reentrant")
     with client.lock(name, shared=True) as held:
-        refuse(held, "shared")
+        expect_rejection(held, "shared")
     with client.lock_all([name, f"{name}/2"]) as locks:
-        refuse(locks[name], "set")
-    job = client.run_once(f"{name}/job", lambda run: refuse(run, "job"), period=HOUR)
+        expect_rejection(locks[name], "set")
+    job = client.run_once(
+        f"{name}/job", lambda run: expect_rejection(run, "job"), period=HOUR
+    )
     assert job.status == "ran"
 
 
