@@ -17,7 +17,7 @@ const clients = new Map();
 /**
  * The instruments for each provider. A second callback on the same instrument would overwrite the first one's counts.
  */
-const known = new WeakMap();
+const instrumentsByProvider = new WeakMap();
 
 /**
  * Every export calls the returned function first, so it also records the acquisitions that have just ended.
@@ -45,8 +45,10 @@ function counter(isGranted) {
  */
 function instrumentsOf(api) {
   const provider = api.metrics.getMeterProvider();
-  if (!known.has(provider)) known.set(provider, createInstruments(provider.getMeter('plumeria')));
-  return known.get(provider);
+  if (!instrumentsByProvider.has(provider)) {
+    instrumentsByProvider.set(provider, createInstruments(provider.getMeter('plumeria')));
+  }
+  return instrumentsByProvider.get(provider);
 }
 
 /** @param {any} meter */

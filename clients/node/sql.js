@@ -31,7 +31,7 @@ const CARDINALITY_VIOLATION = '21000';
 const ATTEMPTS_MAX = 100;
 
 /** Application-supplied adapters that have been verified to open a transaction. */
-const verified = new WeakSet();
+const verifiedAdapters = new WeakSet();
 
 /** A method of `Held`, which may come from a separate copy of this package. */
 const CHECK_STEP = Symbol.for('plumeria.checkStep');
@@ -81,9 +81,9 @@ const fenced = async (db, held, work, options = {}) => {
  */
 function* fencedSteps(session, presentations, work, onBegin) {
   const tag = yield* present(session, presentations);
-  if (session.adapter && !verified.has(session.adapter)) {
+  if (session.adapter && !verifiedAdapters.has(session.adapter)) {
     if (!(yield* hasTransaction(session, tag))) throw unsafe('noTransaction');
-    verified.add(session.adapter);
+    verifiedAdapters.add(session.adapter);
   }
   // A later holder may have passed the fence in a transaction that rolled back. Waiting here would block the next one.
   if (presentations.some(checkLock)) throw new Suspended();
@@ -92,7 +92,7 @@ function* fencedSteps(session, presentations, work, onBegin) {
   return yield* examined(
     session,
     presentations.map(({ held }) => held),
-    (check) => checked(session, tag, () => session.call(work), check),
+    (check) => runAndCheckTag(session, tag, () => session.call(work), check),
   );
 }
 
@@ -114,7 +114,7 @@ function* hasTransaction(session, tag) {
   }
   try {
     yield* setTag(session);
-    yield* checked(session, tag, () => {}, SQL[session.dialect].check);
+    yield* runAndCheckTag(session, tag, () => {}, SQL[session.dialect].check);
     return true;
   } catch (error) {
     if (error instanceof UnsafeTransactionError) return false;
@@ -139,14 +139,14 @@ function* setTag({ dialect, run }) {
  * @param {string} check
  * @returns {Steps}
  */
-function* checked({ dialect, run }, tag, callback, check) {
+function* runAndCheckTag({ dialect, run }, tag, callback, check) {
   try {
     const result = yield callback();
     const rows = yield run(check);
     if (dialect === 'postgresql' && rows[0].mark !== tag) throw unsafe('ended');
     return { result, rows };
   } catch (error) {
-    throw explained(error);
+    throw explainError(error);
   }
 }
 
@@ -248,7 +248,7 @@ function* present({ dialect, run }, presentations) {
       const { affectedRows } = yield run(SQL.mysql.raise, [token, written, ...key, row.uses]);
       if (Number(affectedRows) !== 1) throw unsafe('oldSnapshot');
     }
-    judge(presentation, row);
+    checkAgainstRow(presentation, row);
   }
   return undefined;
 }
@@ -270,7 +270,7 @@ function* presentInPostgresql(run, presentations) {
       throw hasCode(cause, [CARDINALITY_VIOLATION]) ? unsafe('wrongTable', { cause }) : cause;
     }
     if (rows.length !== batch.length) throw unsafe('wrongTable');
-    for (const [index, presentation] of batch.entries()) judge(presentation, rows[index]);
+    for (const [index, presentation] of batch.entries()) checkAgainstRow(presentation, rows[index]);
     tag = rows[0].mark;
   }
   return tag;
@@ -306,7 +306,7 @@ function rowsOf(result) {
  * @param {Presentation} presentation
  * @param {any} row
  */
-function judge(presentation, row) {
+function checkAgainstRow(presentation, row) {
   if (String(row?.name instanceof Uint8Array ? Buffer.from(row.name) : row?.name) !== presentation.name) {
     throw unsafe('wrongTable');
   }
@@ -343,7 +343,7 @@ function rejectToken(presentation, greatest) {
  * Replaces the error with one that explains the fix, if it shows that the transaction had already ended or failed.
  * @param {any} cause
  */
-function explained(cause) {
+function explainError(cause) {
   if (cause instanceof UnsafeTransactionError) return cause;
   // Drizzle wraps every statement error.
   if (cause?.query && cause.cause instanceof UnsafeTransactionError) return cause.cause;

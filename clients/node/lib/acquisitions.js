@@ -23,19 +23,21 @@ const guards = new FinalizationRegistry((onDrop) => onDrop());
 class Acquisitions {
   #client;
   #events;
-  #caches;
+  #usesExplicitCaching;
   /**
    * Manual guards created in this turn of the event loop. Most are released within the turn, and need no finalizer.
    * @type {{ lock: Held, key: number }[]}
    */
-  #recent = [];
+  #recentGuards = [];
   /**
    * The latest grant for each lock name.
    * @type {Map<string, WeakRef<Counter>>}
    */
-  #latest = new Map();
+  #latestGrants = new Map();
   /** @type {FinalizationRegistry<string>} */
-  #counters = new FinalizationRegistry((name) => this.#latest.get(name)?.deref() ?? this.#latest.delete(name));
+  #counters = new FinalizationRegistry(
+    (name) => this.#latestGrants.get(name)?.deref() ?? this.#latestGrants.delete(name),
+  );
 
   /**
    * @param {import('./native.js').Client} client
@@ -45,7 +47,7 @@ class Acquisitions {
   constructor(client, events, caches) {
     this.#client = client;
     this.#events = events;
-    this.#caches = caches;
+    this.#usesExplicitCaching = caches;
   }
 
   /**
@@ -55,14 +57,14 @@ class Acquisitions {
    * @param {import('./native.js').Grant} grant
    * @returns {(() => number) | undefined}
    */
-  count({ name, token, mode }, cache = this.#caches) {
-    const latest = this.#latest.get(name)?.deref();
+  count({ name, token, mode }, cache = this.#usesExplicitCaching) {
+    const latest = this.#latestGrants.get(name)?.deref();
     const known = latest?.token === token ? latest : undefined;
     if (known) known.acquisitions++;
     if (cache || mode === 'shared') return undefined;
     const counter = known ?? { token, acquisitions: 1 };
     if (token > (latest?.token ?? 0)) {
-      this.#latest.set(name, new WeakRef(counter));
+      this.#latestGrants.set(name, new WeakRef(counter));
       this.#counters.register(counter, name);
     }
     const number = counter.acquisitions;
@@ -82,8 +84,10 @@ class Acquisitions {
    * @param {import('./native.js').Grant} grant
    */
   expectRelease(lock, { key }) {
-    if (this.#recent.length === 0) setImmediate(() => this.#recent.splice(0).forEach((guard) => this.#register(guard)));
-    this.#recent.push({ lock, key });
+    if (this.#recentGuards.length === 0) {
+      setImmediate(() => this.#recentGuards.splice(0).forEach((guard) => this.#register(guard)));
+    }
+    this.#recentGuards.push({ lock, key });
   }
 
   /** @param {{ lock: Held, key: number }} guard */

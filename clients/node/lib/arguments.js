@@ -62,7 +62,7 @@ const RULES = {
  */
 function check(what, value, [expected, test]) {
   if (!test(value)) {
-    throw new InvalidArgumentError(`${what} must be ${expected}, not ${shown(value)}`);
+    throw new InvalidArgumentError(`${what} must be ${expected}, not ${describeArgument(value)}`);
   }
 }
 
@@ -71,9 +71,9 @@ function check(what, value, [expected, test]) {
  * @param {unknown} value
  * @returns {string}
  */
-function shown(value) {
+function describeArgument(value) {
   if (Array.isArray(value) && value.length <= ITEMS_MAX && [...value].every((item) => typeof item === 'string')) {
-    return `[${value.map(shown).join(', ')}]`;
+    return `[${value.map(describeArgument).join(', ')}]`;
   }
   if (typeof value === 'string' && !value.isWellFormed()) return 'invalid Unicode with an unpaired surrogate';
   if (typeof value === 'string') return value.length <= SHOWN_MAX ? inspect(value) : `a string of ${value.length} characters`;

@@ -2,17 +2,17 @@
 'use strict';
 
 /** Number of watched promises that the application has not awaited. */
-let unawaited = 0;
+let unawaitedCount = 0;
 /**
  * Whether a check is pending or has already warned, so that a loop that never yields does not queue one per promise.
  */
-let isChecked = false;
+let isCheckScheduled = false;
 
 /**
  * This is a subclass because `await` calls the `then` method of a subclass, but not that of a plain promise.
  * @extends {Promise<void>}
  */
-class Watched extends Promise {
+class WatchedPromise extends Promise {
   #isAwaited = false;
 
   static get [Symbol.species]() {
@@ -21,7 +21,7 @@ class Watched extends Promise {
 
   /** @type {Promise<void>['then']} */
   then(onFulfilled, onRejected) {
-    if (!this.#isAwaited) unawaited--;
+    if (!this.#isAwaited) unawaitedCount--;
     this.#isAwaited = true;
     return super.then(onFulfilled, onRejected);
   }
@@ -34,16 +34,16 @@ class Watched extends Promise {
  * @returns {Promise<void>}
  */
 function mustBeAwaited(promise, call) {
-  unawaited++;
-  if (!isChecked) {
-    isChecked = true;
+  unawaitedCount++;
+  if (!isCheckScheduled) {
+    isCheckScheduled = true;
     setImmediate(() => {
-      isChecked = unawaited > 0;
+      isCheckScheduled = unawaitedCount > 0;
       const message = `${call} was not awaited, so the work would continue without its lock during an outage; add await`;
-      if (isChecked) process.emitWarning(message, 'PlumeriaWarning');
+      if (isCheckScheduled) process.emitWarning(message, 'PlumeriaWarning');
     });
   }
-  return new Watched((resolve) => resolve(promise));
+  return new WatchedPromise((resolve) => resolve(promise));
 }
 
 module.exports = { mustBeAwaited };

@@ -74,7 +74,7 @@ class Callbacks {
    * Whether a callback running under one of these locks is awaiting this call.
    * @param {string[]} names
    */
-  async enclose(names) {
+  async isNestedUnder(names) {
     await nextTurn();
     const waiting = callerNames();
     const isNamed = (/** @type {Held} */ held) => held instanceof Lock && names.includes(held.name);

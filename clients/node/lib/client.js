@@ -46,7 +46,7 @@ const [GUARD, SECTION, NESTED_SECTION, MAYBE_NESTED_SECTION] = /** @type {const}
 
 const { allow, callback: CALLBACK, count, date, flag, logger, mode, object, signal, text, texts, textOrTexts, time } = RULES;
 // The options that each kind of call accepts, with a validation rule for each.
-const CONNECT = {
+const CONNECT_OPTIONS = {
   endpoints: textOrTexts,
   name: text,
   lease: time,
@@ -61,22 +61,24 @@ const CONNECT = {
   strict: flag,
   listener: CALLBACK,
 };
-const TLS = { cert: text, key: text, ca: text, cluster: text };
-const WAIT = { signal, timeout: time, maxHold: time, outageGrace: time, allow };
-const LOCK = { mode, ifAvailable: flag, steal: flag, cache: flag, ticket: RULES.any, ...WAIT };
-const SET = { shared: texts, ifAvailable: flag, cache: flag, ...WAIT };
-const ONCE = { period: time, offset: time, start: date, end: date, retry: flag, maxHold: time, outageGrace: time, allow };
-const WATCH = { prefix: flag, signal };
+const TLS_OPTIONS = { cert: text, key: text, ca: text, cluster: text };
+const WAIT_OPTIONS = { signal, timeout: time, maxHold: time, outageGrace: time, allow };
+const LOCK_OPTIONS = { mode, ifAvailable: flag, steal: flag, cache: flag, ticket: RULES.any, ...WAIT_OPTIONS };
+const SET_OPTIONS = { shared: texts, ifAvailable: flag, cache: flag, ...WAIT_OPTIONS };
+const ONCE_OPTIONS = {
+  period: time, offset: time, start: date, end: date, retry: flag, maxHold: time, outageGrace: time, allow,
+};
+const WATCH_OPTIONS = { prefix: flag, signal };
 
 /** @type {typeof api.createClient} */
 function createClient(options = {}) {
-  checkOptions(options, CONNECT);
+  checkOptions(options, CONNECT_OPTIONS);
   return wrap(nativeClient(options), options);
 }
 
 /** @type {typeof api.connect} */
 async function connect(options = {}) {
-  checkOptions(options, { ...CONNECT, signal });
+  checkOptions(options, { ...CONNECT_OPTIONS, signal });
   const client = nativeClient(options);
   try {
     await wait(() => client.connect(), options.signal);
@@ -95,7 +97,7 @@ function scriptName() {
 /** @param {api.ConnectOptions} options */
 function nativeClient(options) {
   const { endpoints, name, lease, lockDelay, connectTimeout, tls = {}, cache, onRevoke, listener } = options;
-  checkOptions(tls, TLS);
+  checkOptions(tls, TLS_OPTIONS);
   // A client of a test cluster must ignore the credentials in the environment.
   const isOfTest = String(endpoints).split(',').every((member) => testMembers.has(member));
   const settings = {
@@ -138,11 +140,11 @@ class Client {
   #acquisitions;
   #hook;
   #callbacks = new Callbacks();
-  #requests = 0;
+  #requestCount = 0;
   /**
    * The last key used for a cached lock. Keys identify acquisitions in the native module, whose own keys are positive.
    */
-  #key = 0;
+  #lastKey = 0;
 
   /**
    * @param {native.Client} client
@@ -190,7 +192,7 @@ class Client {
    */
   async #acquire(name, options, purpose) {
     check('the name', name, text);
-    checkOptions(options, LOCK);
+    checkOptions(options, LOCK_OPTIONS);
     const { mode = 'exclusive', cache, maxHold, outageGrace, signal, ticket } = options;
     if (ticket !== undefined) checkTicket(ticket);
     if (options.steal) throw notSupported('steal is not supported; an operator can use lockctl force-release');
@@ -201,7 +203,7 @@ class Client {
 
     const client = this.#client;
     const isShared = mode === 'shared';
-    const key = --this.#key;
+    const key = --this.#lastKey;
     // The synchronous path supports none of these options. It returns a token only if the lock is cached and free.
     const isPlain = maxHold === undefined && !outageGrace && ticket === undefined;
     const token = isPlain ? client.acquireCached(key, name, isShared, cache, purpose) : null;
@@ -217,7 +219,7 @@ class Client {
         ? Held.allow(new Lock(client, grant, this.#acquisitions.count(grant, cache)), options.allow)
         : null;
       if (grant && lock && purpose === GUARD) this.#acquisitions.expectRelease(lock, grant);
-      if (++this.#requests % REQUESTS_PER_TURN === 0) await nextTurn();
+      if (++this.#requestCount % REQUESTS_PER_TURN === 0) await nextTurn();
       return lock;
     } catch (error) {
       // The caller's stack can overflow after a cached lock has been acquired.
@@ -237,7 +239,7 @@ class Client {
     const [first = {}] = rest;
     const isGuard = rest.length < 2 && typeof first !== 'function';
     const [options, callback] = isGuard ? [first] : optionsAndCallback(/** @type {Work<T>} */ (rest));
-    checkOptions(options, WAIT);
+    checkOptions(options, WAIT_OPTIONS);
     this.#hook?.rejectIfInside();
     const client = this.#client;
     const name = typed(() => client.nameIn(ticket));
@@ -265,7 +267,7 @@ class Client {
    * @param {string[]} names
    */
   async #purposeBeside(names) {
-    return (await this.#callbacks.enclose(names)) ? NESTED_SECTION : MAYBE_NESTED_SECTION;
+    return (await this.#callbacks.isNestedUnder(names)) ? NESTED_SECTION : MAYBE_NESTED_SECTION;
   }
 
   /**
@@ -276,7 +278,7 @@ class Client {
   async requestAll(names, ...rest) {
     const [options, callback] = optionsAndCallback(rest);
     check('the names', names, texts);
-    checkOptions(options, SET);
+    checkOptions(options, SET_OPTIONS);
     this.#hook?.rejectIfInside();
     const { shared = [], cache, maxHold, outageGrace, signal } = options;
     /** @type {(list: readonly string[], isShared: boolean) => [string, boolean][]} */
@@ -312,7 +314,7 @@ class Client {
    */
   async runOnce(name, options, job) {
     check('the name', name, text);
-    checkOptions(options, ONCE);
+    checkOptions(options, ONCE_OPTIONS);
     const { retry = false, maxHold, outageGrace } = options;
     const schedule = scheduleOf(options);
     checkWork('the job', job, options);
@@ -370,7 +372,7 @@ class Client {
    */
   watch(name, options = {}) {
     check('the name', name, text);
-    checkOptions(options, WATCH);
+    checkOptions(options, WATCH_OPTIONS);
     return watch(this.#client, name, options);
   }
 

@@ -47,7 +47,7 @@ class SessionEvents {
 
   /** @param {string} message */
   warn(message) {
-    void shielded('the logger', () => this.#logger.warn(message));
+    void callSafely('the logger', () => this.#logger.warn(message));
   }
 
   async #follow() {
@@ -56,10 +56,10 @@ class SessionEvents {
 
   /** @param {import('./native.js').SessionEvent} event */
   #report({ kind, isWarning, message }) {
-    void shielded('the logger', () => this.#logger[isWarning ? 'warn' : 'info'](message));
+    void callSafely('the logger', () => this.#logger[isWarning ? 'warn' : 'info'](message));
     const onSessionLost = this.#onSessionLost;
     if (kind === 'lost' && onSessionLost) {
-      void shielded('onSessionLost', () => onSessionLost(lostError({ message, reason: 'session_lost' })));
+      void callSafely('onSessionLost', () => onSessionLost(lostError({ message, reason: 'session_lost' })));
     }
   }
 }
@@ -69,7 +69,7 @@ class SessionEvents {
  * @param {string} what
  * @param {() => unknown} call
  */
-async function shielded(what, call) {
+async function callSafely(what, call) {
   try {
     await call();
   } catch (error) {

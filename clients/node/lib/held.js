@@ -32,7 +32,7 @@ class Held {
     get() {
       if (this.#isTokenRead) return this.#token;
       if (!this.#isReleased) this.#client.tokenWasRead(this.#key);
-      else if (this.#readLate) this.#token = this.#readLate();
+      else if (this.#readTokenLate) this.#token = this.#readTokenLate();
       this.#isTokenRead = true;
       return this.#token;
     },
@@ -41,7 +41,7 @@ class Held {
   #client;
   #key;
   #token;
-  #readLate;
+  #readTokenLate;
   #hasGrace;
   #isTokenRead = false;
   #isSection = false;
@@ -51,7 +51,7 @@ class Held {
    * Resolves once a critical section's release has been sent.
    * @type {Promise<void> | undefined}
    */
-  #sent;
+  #releaseSent;
   /**
    * Set when the loss is first noticed. A release or a suspension does not count as a loss.
    * @type {LockLostError | undefined}
@@ -79,7 +79,7 @@ class Held {
    * @param {() => number} [readLate] Returns the token if it is first read after the release.
    */
   constructor(client, { key, name, token, hasGrace = false }, readLate) {
-    this.#readLate = readLate;
+    this.#readTokenLate = readLate;
     this.#hasGrace = hasGrace;
     this.#client = client;
     this.#key = key;
@@ -104,7 +104,7 @@ class Held {
    */
   static beginSection(held) {
     held.#isSection = true;
-    held.#note(held.#client.beginSection(held.#key));
+    held.#recordLoss(held.#client.beginSection(held.#key));
     if (held.#loss) throw held.#loss;
   }
 
@@ -121,7 +121,7 @@ class Held {
    * @param {Held} held
    */
   static sent(held) {
-    return held.#sent;
+    return held.#releaseSent;
   }
 
   /**
@@ -146,7 +146,7 @@ class Held {
   }
 
   get valid() {
-    this.#look();
+    this.#pollLoss();
     return !this.#isReleased && !this.#loss && !(this.#hasGrace && this.#client.check(this.#key));
   }
 
@@ -160,7 +160,7 @@ class Held {
       if (this.#loss) this.#controller.abort(this.#loss);
       void this.#untilEnded();
     }
-    this.#look();
+    this.#pollLoss();
     return this.#controller.signal;
   }
 
@@ -209,8 +209,8 @@ class Held {
     this.#isReleased = true;
     if (ending) {
       const { loss, sent } = ending;
-      if (sent) this.#sent = wait(() => sent);
-      this.#note(loss);
+      if (sent) this.#releaseSent = wait(() => sent);
+      this.#recordLoss(loss);
     }
     if (this.#loss) throw this.#loss;
   }
@@ -242,21 +242,21 @@ class Held {
   }
 
   #checkNotLost() {
-    this.#look();
+    this.#pollLoss();
     if (this.#loss) throw this.#loss;
     if (this.#isReleased) throw lostError({ message: `'${this.name}' was released`, reason: 'released' });
   }
 
   #untilEnded() {
-    return (this.#ended ??= wait(() => this.#client.lost(this.#key), undefined, false).then(() => this.#look()));
+    return (this.#ended ??= wait(() => this.#client.lost(this.#key), undefined, false).then(() => this.#pollLoss()));
   }
 
-  #look() {
-    if (!this.#isReleased && !this.#loss) this.#note(this.#client.loss(this.#key));
+  #pollLoss() {
+    if (!this.#isReleased && !this.#loss) this.#recordLoss(this.#client.loss(this.#key));
   }
 
   /** @param {Loss | null | undefined} loss */
-  #note(loss) {
+  #recordLoss(loss) {
     if (!loss || this.#loss) return;
     this.#loss = lostError(loss);
     this.#controller?.abort(this.#loss);

@@ -48,7 +48,7 @@ class Delivery {
       // timers.
       await nextTurn();
       for (const event of client.takeObserved()) {
-        const delivered = this.#shielded(() => this.#listener(event));
+        const delivered = this.#callSafely(() => this.#listener(event));
         // A metrics export must not see events that have left the queue but have not been recorded yet.
         if (!detach) await delivered;
       }
@@ -72,14 +72,14 @@ class Delivery {
   waiting(name, kind, call) {
     /** @type {((error?: unknown) => unknown) | undefined} */
     let end;
-    void this.#shielded(() => (end = this.#listener.waiting?.(name, kind)));
+    void this.#callSafely(() => (end = this.#listener.waiting?.(name, kind)));
     const result = call();
-    result.then(() => this.#shielded(() => end?.()), (error) => this.#shielded(() => end?.(error)));
+    result.then(() => this.#callSafely(() => end?.()), (error) => this.#callSafely(() => end?.(error)));
     return result;
   }
 
   /** @param {() => unknown} call */
-  async #shielded(call) {
+  async #callSafely(call) {
     try {
       await call();
     } catch (error) {

@@ -9,7 +9,9 @@ const { waitForGrant } = require('./waiting.js');
 /** @import { Callback, PermitOptions } from '../index.js' */
 
 const { allow, count, flag, signal, time } = RULES;
-const PERMIT = { weight: count, ifAvailable: flag, signal, timeout: time, maxHold: time, outageGrace: time, allow };
+const PERMIT_OPTIONS = {
+  weight: count, ifAvailable: flag, signal, timeout: time, maxHold: time, outageGrace: time, allow,
+};
 
 class Semaphore {
   #client;
@@ -44,7 +46,7 @@ class Semaphore {
    */
   async acquire(options = {}, extra = undefined) {
     rejectCallback(options, extra);
-    checkOptions(options, PERMIT);
+    checkOptions(options, PERMIT_OPTIONS);
     const { weight = 1, maxHold, outageGrace } = options;
     const { name, limit } = this;
     const grant = await waiting(this.#client, name, 'permit', () =>

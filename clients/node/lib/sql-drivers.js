@@ -35,12 +35,12 @@ async function borrow(source) {
 }
 
 /** Caches the promise wrapper for each mysql2 object, so that the wrapper can be used to identify a connection. */
-const views = new WeakMap();
+const promiseWrappers = new WeakMap();
 
 /** @param {any} db */
 function withPromises(db) {
-  if (db.promise && !views.has(db)) views.set(db, db.promise());
-  return views.get(db) ?? db;
+  if (db.promise && !promiseWrappers.has(db)) promiseWrappers.set(db, db.promise());
+  return promiseWrappers.get(db) ?? db;
 }
 
 /** @param {any} connection */

@@ -23,7 +23,7 @@ class Gate {
   /** @type {Set<Promise<unknown>>} The `admit` calls in progress. */
   #running = new Set();
   /** The async context for statements issued by the fence or by the library itself. */
-  #own = openCalls();
+  #ownContext = openCalls();
 
   /** @param {any} source The pool or connection. */
   constructor(source) {
@@ -32,7 +32,7 @@ class Gate {
 
   /** Whether the caller is the fence or the library, as opposed to the application's callback. */
   get isOwn() {
-    return enclosing.getStore() === this.#own;
+    return enclosing.getStore() === this.#ownContext;
   }
 
   get admits() {
@@ -40,7 +40,7 @@ class Gate {
   }
 
   /** Returns the error for a statement that the gate rejects. */
-  refusal() {
+  rejectionError() {
     return this.failure ?? unsafe('late');
   }
 
@@ -61,7 +61,7 @@ class Gate {
    * @param {() => T} code
    */
   runOwn(code) {
-    return enclosing.run(this.#own, code);
+    return enclosing.run(this.#ownContext, code);
   }
 
   /**
@@ -69,7 +69,7 @@ class Gate {
    * @param {() => unknown} operation
    */
   async admit(operation) {
-    if (!this.admits) throw this.refusal();
+    if (!this.admits) throw this.rejectionError();
     const result = Promise.resolve(operation());
     this.#running.add(result);
     return await result.finally(() => this.#running.delete(result));
@@ -78,7 +78,8 @@ class Gate {
   /** @param {() => unknown} callback */
   async runCallback(callback) {
     try {
-      return await enclosing.run([...this.#own, this], async () => await callback()).finally(() => (this.isOpen = false));
+      return await enclosing.run([...this.#ownContext, this], async () => await callback())
+        .finally(() => (this.isOpen = false));
     } catch (error) {
       // Libraries need a few microtasks to pass an admitted statement to their driver.
       await setImmediate();

@@ -238,8 +238,9 @@ function kysely(db, gate) {
         hasGuard = true;
         return withProvider({
           async provideConnection(/** @type {(connection: unknown) => unknown} */ consumer) {
-            if (!gate.admits) throw gate.refusal();
-            return await provider.provideConnection((/** @type {unknown} */ it) => (gate.isOver ? Promise.reject(gate.refusal()) : lendKysely(it, consumer, gate)));
+            if (!gate.admits) throw gate.rejectionError();
+            return await provider.provideConnection((/** @type {unknown} */ it) =>
+              (gate.isOver ? Promise.reject(gate.rejectionError()) : lendKysely(it, consumer, gate)));
           },
         });
       };
@@ -273,7 +274,7 @@ const lendKysely = (connection, consumer, gate) => new Promise((resolve, reject)
     gate.cancellations.add(cancel);
     yield* rows;
     gate.cancellations.delete(cancel);
-    if (isCancelled) throw gate.refusal();
+    if (isCancelled) throw gate.rejectionError();
   }
   /** @type {ProxyHandler<any>['get']} */
   const get = (_, key) => (key === 'streamQuery' ? streamQuery : (connection[key]?.bind?.(connection) ?? connection[key]));

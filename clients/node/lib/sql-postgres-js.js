@@ -11,7 +11,7 @@ const { requireInternals } = require('./sql-versions.js');
 /** @import { Gate } from './sql-gate.js' */
 
 /** Error codes with which a statement reports a lost connection, before the transaction does. */
-const LOST = ['CONNECTION_CLOSED', 'CONNECTION_DESTROYED', 'ECONNRESET', 'EPIPE', 'ETIMEDOUT'];
+const CONNECTION_LOST_CODES = ['CONNECTION_CLOSED', 'CONNECTION_DESTROYED', 'ECONNRESET', 'EPIPE', 'ETIMEDOUT'];
 
 /** @type {(db: any, gate: Gate) => import('./sql-orms.js').Adapter} */
 const postgresJs = (db, gate) => ({
@@ -99,7 +99,7 @@ function collectCallbackErrors(query, gate) {
   const thrown = new WeakSet();
   /** @param {any} error */
   const rethrow = (error) => {
-    if (LOST.includes(error?.code)) thrown.add(error);
+    if (CONNECTION_LOST_CODES.includes(error?.code)) thrown.add(error);
     throw error;
   };
   for (const key of ['cursorFn', 'forEachFn']) {
@@ -108,7 +108,7 @@ function collectCallbackErrors(query, gate) {
         const returned = call();
         // The promise is only awaited if the library awaits it.
         const then = (/** @type {any[]} */ ...next) => new Promise((resolve, reject) => {
-          const cancel = () => reject(gate.refusal());
+          const cancel = () => reject(gate.rejectionError());
           if (gate.hasThrown) cancel();
           gate.cancellations.add(cancel);
           Promise.resolve(returned).catch(rethrow).then(resolve, reject).then(() => gate.cancellations.delete(cancel));
@@ -130,12 +130,12 @@ function collectCallbackErrors(query, gate) {
  * @param {Set<any>} sent The queries in flight.
  */
 function sendIfAdmitted(query, handler, gate, sent) {
-  if (!gate.admits) return query.reject(gate.refusal());
+  if (!gate.admits) return query.reject(gate.rejectionError());
 
   const thrown = collectCallbackErrors(query, gate);
   // A cursor's iterator installs a new function for each batch.
   intercept(query, 'reject', (reject, error) => {
-    const isConnectionLost = LOST.includes(error?.code) && !thrown.has(error);
+    const isConnectionLost = CONNECTION_LOST_CODES.includes(error?.code) && !thrown.has(error);
     if (isConnectionLost) gate.fail(error);
     return reject();
   });
@@ -156,7 +156,7 @@ function sendIfAdmitted(query, handler, gate, sent) {
  */
 function endCopyOnFailure(stream, gate) {
   const end = () => {
-    if (stream.writable) return stream.on('error', () => {}).destroy(gate.refusal());
+    if (stream.writable) return stream.on('error', () => {}).destroy(gate.rejectionError());
     return stream.unpipe?.().toArray();
   };
   // If the transaction itself has failed, the connection may already belong to another user.
@@ -191,10 +191,10 @@ function guarded(tx, gate, sent) {
   };
   /** @type {(method: string) => (...all: any[]) => Promise<unknown>} */
   const nested = (method) => async (...all) => {
-    if (!gate.admits) throw gate.refusal();
+    if (!gate.admits) throw gate.rejectionError();
     // The arguments are either a tagged template with one statement, or options and then a callback.
     const [options, work] = all[0]?.raw ? [[], (/** @type {any} */ sql) => sql(...all)] : [all.slice(0, -1), all.at(-1)];
-    const obstacle = () => !gate.admits && gate.refusal();
+    const obstacle = () => !gate.admits && gate.rejectionError();
     return await scope((callback) => tx[method](...options, callback), (inner) => work(guarded(inner, gate, sent)), obstacle);
   };
   /** @type {Record<string | symbol, (...all: any[]) => unknown>} */

@@ -25,13 +25,14 @@ const { openCalls } = require('./transactions.js');
  */
 
 /** Connections in use by a call, even if its transaction has not begun yet. */
-const busy = new WeakSet();
+const busyConnections = new WeakSet();
 /** The marker set by `rolledBack` in testing.js. */
 const ROLLED_BACK = Symbol.for('plumeria.rolledBack');
 /** Connection methods that run a statement, end the transaction or release the connection. */
 const GUARDED_METHODS = ['query', 'execute', 'release', 'commit', 'beginTransaction'];
 /** The equivalents of BEGIN, COMMIT and ROLLBACK inside a test's transaction. */
-const IN_TEST = ['SAVEPOINT', 'RELEASE SAVEPOINT', 'ROLLBACK TO SAVEPOINT'].map((verb) => `${verb} plumeria_test`);
+const SAVEPOINT_STATEMENTS = ['SAVEPOINT', 'RELEASE SAVEPOINT', 'ROLLBACK TO SAVEPOINT']
+  .map((verb) => `${verb} plumeria_test`);
 
 /**
  * Chooses the adapter for `db`, runs the steps in a new transaction, and returns their result.
@@ -60,17 +61,18 @@ async function transact(db, options, steps) {
 
   // With a plain driver, Knex or Drizzle, the fence manages the connection itself.
   const [connection, giveBack] = await borrow(gate.source);
-  if (busy.has(connection)) throw unsafe('enclosed');
-  busy.add(connection);
+  if (busyConnections.has(connection)) throw unsafe('enclosed');
+  busyConnections.add(connection);
   try {
     const driver = driverOf(connection);
     if (isDeclared && (await isOpen(driver))) return await use(savepointAdapter(db, driver), true);
     if (isTransaction) throw unsafe('enclosed');
     gate.cancellations.add(() => cancelOn(connection));
-    const transaction = transactionOf(db, driver.dialect === 'sqlite' ? connection : expiring(connection, gate), driver);
+    const transaction =
+      transactionOf(db, driver.dialect === 'sqlite' ? connection : gatedConnection(connection, gate), driver);
     return await driver.own(() => use({ dialect: driver.dialect, transaction, run: (_, ...rest) => driver.run(...rest) }));
   } finally {
-    busy.delete(connection);
+    busyConnections.delete(connection);
     await giveBack();
   }
 }
@@ -138,7 +140,7 @@ function isOpen(driver) {
  * @returns {Adapter<unknown>}
  */
 function savepointAdapter(db, { dialect, run }) {
-  const [begin, commit, rollBack] = IN_TEST;
+  const [begin, commit, rollBack] = SAVEPOINT_STATEMENTS;
   return {
     dialect,
     run: (_, ...rest) => run(...rest),
@@ -189,7 +191,7 @@ function transactionOf(db, connection, { dialect, run }) {
  * @param {any} connection
  * @param {Gate} gate
  */
-function expiring(connection, gate) {
+function gatedConnection(connection, gate) {
   return new Proxy(connection, {
     get(_, key) {
       if (!connection[key] || !GUARDED_METHODS.includes(String(key))) return connection[key];
@@ -205,7 +207,7 @@ function expiring(connection, gate) {
           // Knex and Drizzle end the transaction through this view.
           const mayCommit = gate.isOver && !gate.hasThrown;
           const allowed = mayCommit ? /^(commit|rollback);?$/i : /^rollback;?$/i;
-          if (!allowed.test(text)) throw gate.refusal();
+          if (!allowed.test(text)) throw gate.rejectionError();
         }
         return connection[key](...values);
       };
@@ -233,8 +235,9 @@ async function awaitEach(steps) {
  * @param {boolean} isDeclared
  */
 function transactSynchronously(db, connection, makeSteps, isDeclared) {
-  if (connection.inTransaction && (!isDeclared || busy.has(connection))) throw unsafe('enclosed');
-  const [begin, commit, rollBack] = connection.inTransaction ? IN_TEST : ['BEGIN IMMEDIATE', 'COMMIT', 'ROLLBACK'];
+  if (connection.inTransaction && (!isDeclared || busyConnections.has(connection))) throw unsafe('enclosed');
+  const [begin, commit, rollBack] =
+    connection.inTransaction ? SAVEPOINT_STATEMENTS : ['BEGIN IMMEDIATE', 'COMMIT', 'ROLLBACK'];
   const { dialect, run } = driverOf(connection);
   /** @param {(tx: unknown) => any} work */
   const call = (work) => {
@@ -244,7 +247,7 @@ function transactSynchronously(db, connection, makeSteps, isDeclared) {
     return result;
   };
   run(begin);
-  busy.add(connection);
+  busyConnections.add(connection);
   try {
     const steps = makeSteps({ dialect, run, call });
     let step = steps.next();
@@ -255,7 +258,7 @@ function transactSynchronously(db, connection, makeSteps, isDeclared) {
     if (connection.inTransaction) run(rollBack);
     throw error;
   } finally {
-    busy.delete(connection);
+    busyConnections.delete(connection);
   }
 }
 

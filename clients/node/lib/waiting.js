@@ -15,10 +15,10 @@ const resumers = new Map();
 const operations = new Operations((operation) => resumers.get(operation)?.());
 
 /** Number of waits and clients that keep the event loop alive. */
-let foreground = 0;
+let keepAliveCount = 0;
 /** Whether the native module keeps the event loop alive. */
 let isAlive = false;
-let isSettling = false;
+let isIdleCheckScheduled = false;
 
 /**
  * Adjusts the keep-alive count. The event loop is only released on its next turn, because a loop over a cached lock
@@ -26,32 +26,32 @@ let isSettling = false;
  * @param {1 | -1} change
  */
 function keepAlive(change) {
-  foreground += change;
-  if (foreground > 0) {
+  keepAliveCount += change;
+  if (keepAliveCount > 0) {
     if (!isAlive) operations.keepAlive((isAlive = true));
-  } else if (!isSettling) {
-    isSettling = true;
-    setImmediate(settle);
+  } else if (!isIdleCheckScheduled) {
+    isIdleCheckScheduled = true;
+    setImmediate(allowExitIfIdle);
   }
 }
 
-function settle() {
-  isSettling = false;
-  if (foreground === 0) operations.keepAlive((isAlive = false));
+function allowExitIfIdle() {
+  isIdleCheckScheduled = false;
+  if (keepAliveCount === 0) operations.keepAlive((isAlive = false));
 }
 
 /**
  * The steps to run when each signal aborts. They share one listener, because Node warns about more than ten.
  * @type {WeakMap<AbortSignal, { steps: Set<() => void>, listener: Disposable }>}
  */
-const groups = new WeakMap();
+const abortHandlers = new WeakMap();
 
 /**
  * @param {AbortSignal} signal
  * @param {() => void} step
  */
 function onAbort(signal, step) {
-  const group = groups.getOrInsertComputed(signal, () => {
+  const group = abortHandlers.getOrInsertComputed(signal, () => {
     /** @type {Set<() => void>} */
     const steps = new Set();
     return { steps, listener: addAbortListener(signal, () => steps.forEach((step) => step())) };
@@ -64,9 +64,9 @@ function onAbort(signal, step) {
  * @param {() => void} step
  */
 function offAbort(signal, step) {
-  const group = groups.get(signal);
+  const group = abortHandlers.get(signal);
   if (group?.steps.delete(step) && group.steps.size === 0) {
-    groups.delete(signal);
+    abortHandlers.delete(signal);
     group.listener[Symbol.dispose]();
   }
 }
@@ -127,7 +127,7 @@ async function waitForGrant(start, options) {
 
 /** Whether any of the application's calls is still in progress. */
 function isBusy() {
-  return foreground > 0;
+  return keepAliveCount > 0;
 }
 
 module.exports = { isBusy, keepAlive, offAbort, onAbort, operations, wait, waitForGrant };

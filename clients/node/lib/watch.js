@@ -8,7 +8,7 @@ const { offAbort, onAbort, wait } = require('./waiting.js');
 /** @typedef {{ holders: api.Holder[], waiters: api.Waiter[] }} Lists */
 
 /** The abort reason that `return` and `throw` use to stop waiting for the next event. */
-const LEFT = Symbol('left');
+const ITERATION_ENDED = Symbol('left');
 
 /**
  * @param {import('./native.js').Client} client
@@ -22,7 +22,7 @@ function watch(client, name, options) {
   for (const method of /** @type {const} */ (['return', 'throw'])) {
     const end = events[method].bind(events);
     events[method] = (/** @type {void} */ value) => {
-      ending.abort(LEFT);
+      ending.abort(ITERATION_ENDED);
       return end(value);
     };
   }
@@ -84,7 +84,7 @@ async function* follow(client, name, { prefix = false, signal }, ending) {
       yield { kind: update.kind, lock, locks };
     }
   } catch (error) {
-    if (error !== LEFT) throw error;
+    if (error !== ITERATION_ENDED) throw error;
   } finally {
     client.endWatch(key);
     if (signal) offAbort(signal, abort);

@@ -202,7 +202,7 @@ test('a transaction never waits for an outage while it is open', async (t) => {
   const [seen, witness] = [await own.acquire('seen', options), await own.acquire('witness')];
 
   await own.request(t.name, options, async (lock) => {
-    const inBlock = fenced(pool, lock, async (tx) => {
+    const insideCallback = fenced(pool, lock, async (tx) => {
       await tx.query(add);
       await untilThereAre("wait_event_type = 'Lock'", 3);
       await cluster.stopMember(1);
@@ -211,18 +211,18 @@ test('a transaction never waits for an outage while it is open', async (t) => {
       await Promise.all(calls.map((call) => assert.rejects(async () => call, UnavailableError)));
     });
     await untilThereAre("state = 'idle in transaction' AND query LIKE 'UPDATE orders%'", 1);
-    const beforeBlock = Promise.all([
+    const beforeCallback = Promise.all([
       fenced(pool, lock, (tx) => tx.query(add)),
       fenced(builder, lock, (tx) => tx.raw(add)),
       fenced(drizzle(pool), lock, (tx) => tx.execute(add)),
     ]);
-    await inBlock;
+    await insideCallback;
     await untilThereAre("backend_type = 'client backend' AND xact_start IS NOT NULL AND pid <> pg_backend_pid()", 0);
     assert.equal(await items(), before + 1);
     assert(!seen.valid);
     await assert.rejects(fenced(pool, seen, nothing), /may be incomplete/);
     await cluster.startMember(1);
-    await beforeBlock;
+    await beforeCallback;
   });
   assert.equal(await items(), before + 4);
   await seen.confirm();

@@ -95,7 +95,7 @@ function use(id) {
  * @param {string} id
  * @param {(work: (lock: import('plumeria').Lock) => Promise<void>) => Promise<unknown>} run
  */
-async function runBlock(id, run) {
+async function runSection(id, run) {
   const locks = await client;
   let answer = 'skipped';
   try {
@@ -230,14 +230,15 @@ const COMMANDS = {
   async enter(id, name, word, ms, maxHold = '-1') {
     const locks = await client;
     const mode = word === 'shared' ? word : 'exclusive';
-    return await runBlock(id, (work) =>
+    return await runSection(id, (work) =>
       locks.request(name, { mode, timeout: timeoutOf(ms), maxHold: timeoutOf(maxHold), outageGrace }, work),
     );
   },
 
   async job(id, name, period) {
     const locks = await client;
-    return await runBlock(id, (work) => locks.runOnce(name, { period: Number(period), retry: true, outageGrace }, work));
+    return await runSection(id, (work) =>
+      locks.runOnce(name, { period: Number(period), retry: true, outageGrace }, work));
   },
 
   async late(_id, name, count) {

@@ -28,14 +28,16 @@ test('a lock passes through two claims with growing tokens', async ({ locks, oth
 
 test('a refused transfer keeps the lock', async ({ locks, name }) => {
   /** @type {(lock: import('plumeria').Lock, message: RegExp, options?: typeof HOUR) => Promise<void>} */
-  const refuse = async (lock, message, options = HOUR) => {
+  const expectRejection = async (lock, message, options = HOUR) => {
     await assert.rejects(lock.transfer(options), { name: 'InvalidArgumentError', message });
     assert(lock.valid);
   };
-  for (const within of [0, -1, NaN, Infinity]) await locks.request(name, (lock) => refuse(lock, /within/, { within }));
-  await locks.request(name, { mode: 'shared' }, (lock) => refuse(lock, /shared/));
-  await locks.requestAll([name, `${name}/2`], (set) => refuse([...set.values()][0], /set/));
-  assert.equal((await locks.runOnce(`${name}/job`, ONCE, (run) => refuse(run, /run-once job/))).status, 'ran');
+  for (const within of [0, -1, NaN, Infinity]) {
+    await locks.request(name, (lock) => expectRejection(lock, /within/, { within }));
+  }
+  await locks.request(name, { mode: 'shared' }, (lock) => expectRejection(lock, /shared/));
+  await locks.requestAll([name, `${name}/2`], (set) => expectRejection([...set.values()][0], /set/));
+  assert.equal((await locks.runOnce(`${name}/job`, ONCE, (run) => expectRejection(run, /run-once job/))).status, 'ran');
 });
 
 test('a wrong call of claim neither spends nor shows the ticket', async ({ locks, name }) => {
