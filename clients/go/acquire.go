@@ -61,7 +61,7 @@ type options struct {
 	// If positive, the time left in a job's period. Waiting longer could block the next period's run.
 	periodLeft time.Duration
 	// Nil unless this is a job.
-	looks *looks
+	poller *runPoller
 	// Nil unless the call fails if a lock or semaphore is in use.
 	try *pendingTry
 	// Nil unless the Ticket option was given.
@@ -80,7 +80,7 @@ type options struct {
 	isCancellation bool
 }
 
-func (o options) isJob() bool { return o.looks != nil }
+func (o options) isJob() bool { return o.poller != nil }
 
 // withDefaults applies the client's defaults, and then the caller's options.
 func (o options) withDefaults(c *Client, given []Option) options {
@@ -395,7 +395,7 @@ func (s *session) take(ctx context.Context, wanted []wantedLock, o options, flus
 		o.try.finish = w.finish
 	}
 	if o.isJob() {
-		o.looks.begin(w)
+		o.poller.begin(w)
 	}
 	w.join()
 	s.await(ctx, name, &w.wait, o.tryDeadline, w.hasSeenInUse, w.finish)

@@ -167,9 +167,9 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 			return once, invalid("a job accepts only the options OutageGrace, MaxHold and Allow, not %T", option)
 		}
 	}
-	looking, stopLooking := context.WithCancel(c.context)
-	defer stopLooking()
-	o.looks = &looks{period: job.Period, isBackfill: o.periodLeft <= 0, ctx: looking}
+	polling, stopPolling := context.WithCancel(c.context)
+	defer stopPolling()
+	o.poller = &runPoller{period: job.Period, isBackfill: o.periodLeft <= 0, ctx: polling}
 	guard, err := c.acquireOne(ctx, job.Name, []Option{NeverCache}, o)
 	if errors.Is(err, ErrInUse) && !errors.Is(err, context.DeadlineExceeded) {
 		if skip, isOwn := errors.AsType[*Error](err); isOwn {
@@ -188,10 +188,10 @@ func (c *Client) runJob(ctx context.Context, job Job, work func(context.Context,
 			err = withLoss(ctx, err, loss)
 		}
 	}()
-	if once.Done = o.looks.awaitFirstPoll(ctx); once.Done != nil {
+	if once.Done = o.poller.awaitFirstPoll(ctx); once.Done != nil {
 		return once, nil
 	}
-	stopLooking()
+	stopPolling()
 	record := runRecord{guard: guard, job: job, started: time.Unix(0, int64(c.config.clock().wall))}
 	if once.Done, err = record.begin(ctx); err != nil || once.Done != nil {
 		return once, err

@@ -63,7 +63,7 @@ func (s *session) countTry(hasSucceeded bool) {
 // holder may start using it. It may be called once for each lock in a set.
 func (w *waiter) beginAsking() {
 	if w.options.isJob() {
-		// For a job, the looks ask the questions.
+		// For a job, the poller asks the questions.
 		close(w.queued)
 		return
 	} else if w.stopAsking != nil {

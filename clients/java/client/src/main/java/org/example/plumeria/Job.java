@@ -289,17 +289,17 @@ public final class Job {
         Duration left = Duration.between(Instant.now(), end);
         // An application may choose a past period on purpose.
         LockRequest request = left.isNegative() && periods == Periods.CHOSEN ? lock : lock.within(left);
-        Looks looks = new Looks(client.clerk, name, start, end);
+        RunPoller poller = new RunPoller(client.clerk, name, start, end);
         Guard guard;
         try {
-            guard = request.asJob(looks).await(Duration.ZERO, purpose);
+            guard = request.asJob(poller).await(Duration.ZERO, purpose);
         } catch (InUseException e) {
-            Answers.Mark done = looks.done;
+            Answers.Mark done = poller.done;
             return done != null ? skippedFor(done) : new Turn(Turn.Status.ACTIVE, activeRun(), null);
         }
         boolean runs = false;
         try {
-            Answers.Mark seen = looks.awaitFirstPoll();
+            Answers.Mark seen = poller.awaitFirstPoll();
             Run run = new Run(guard, start, end, retries);
             Answers.Mark other = seen != null ? seen : run.begin();
             Turn turn = other == null ? new Turn(Turn.Status.RUNS, null, run) : skippedFor(other);

@@ -20,7 +20,7 @@ public final class LockRequest extends Request<Guard> {
     private final @Nullable Duration maxHold;
     private final @Nullable TicketOption ticket;
     /** Null unless this is a job. */
-    private @Nullable Looks looks;
+    private @Nullable RunPoller poller;
 
     /** A ticket, and whether to wait for the lock if the ticket is spent. */
     record TicketOption(Ticket content, boolean waits) {}
@@ -165,9 +165,9 @@ public final class LockRequest extends Request<Guard> {
     }
 
     /** Returns the request for one invocation of a job. */
-    LockRequest asJob(Looks looks) {
+    LockRequest asJob(RunPoller poller) {
         LockRequest request = as(Listener.Kind.RUN);
-        request.looks = looks;
+        request.poller = poller;
         return request;
     }
 
@@ -183,7 +183,7 @@ public final class LockRequest extends Request<Guard> {
         Waiter<Guard> waiter = ticket == null
                 ? new LockWaiter(clerk, locks, caching, maxHold)
                 : new Claim(clerk, locks, caching, maxHold, ticket.content(), ticket.waits());
-        waiter.looks = looks;
+        waiter.poller = poller;
         return waiter;
     }
 

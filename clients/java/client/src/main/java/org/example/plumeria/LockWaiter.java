@@ -85,8 +85,8 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
                 && lost.stream().anyMatch(section -> section.runner == Thread.currentThread());
         enqueue();
         // A task needs no questions, because it fails as soon as it is queued.
-        if (looks != null && !result.isDone()) {
-            looks.begin(this);
+        if (poller != null && !result.isDone()) {
+            poller.begin(this);
         } else if (isTry && purpose != Purpose.TASK && !result.isDone()) {
             inquiry = new Inquiry(this);
             if (asksBeforeAcquire()) {
@@ -161,7 +161,7 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
     private boolean hasUserThatFailsTry(LocalLock lock) {
         return lock.hasConflictingUser(mode(lock))
                 && !lock.isHeldTentatively()
-                && (looks == null || lock.isHeldByRun());
+                && (poller == null || lock.isHeldByRun());
     }
 
     /** Whether this is a manual acquire, or a critical section that counts as nested in a stale one. */
@@ -205,8 +205,8 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         if (inquiry != null && !isKnownInUse) {
             inquiry.onQueued();
         }
-        if (looks != null && !isKnownInUse) {
-            looks.onQueued();
+        if (poller != null && !isKnownInUse) {
+            poller.onQueued();
         }
         super.onInUse();
         if (purpose == Purpose.TASK && !locks.get(0).isInHook) {
@@ -219,8 +219,8 @@ sealed class LockWaiter extends Waiter<Guard> permits Claim {
         if (inquiry != null) {
             inquiry.end();
         }
-        if (looks != null) {
-            looks.end(result.failure() == null);
+        if (poller != null) {
+            poller.end(result.failure() == null);
         }
         clerk.sections.forget(this);
         for (LocalLock lock : locks) {

@@ -51,7 +51,7 @@ abstract class Waiter<T extends Hold> {
     boolean isForRun;
     /** Null unless this is a job. */
     @Nullable
-    Looks looks;
+    RunPoller poller;
 
     boolean isTry;
     /** Whether the caller set a timeout. A try-acquire has a timeout of zero. */
@@ -143,7 +143,7 @@ abstract class Waiter<T extends Hold> {
     void onInUse() {
         if (!isKnownInUse && isTry && !result.isDone()) {
             // The other client's release takes as long as this client's request.
-            long holderWait = looks == null ? TRY_WAIT : looks.holderWait();
+            long holderWait = poller == null ? TRY_WAIT : poller.holderWait();
             expireAfter(holderWait + Math.min(clerk.now - startedAt, clerk.pace.timeout(Clerk.SECOND)));
         } else if (isOverdue && !result.isDone()) {
             expireAfter(0);

@@ -9,19 +9,19 @@ import org.example.plumeria.wire.Call;
 import org.jspecify.annotations.Nullable;
 
 /**
- * The status checks, or looks, that tell a job's caller when it need not wait for the job's lock (L35).
+ * Polls a job's latest run, to tell its caller when it need not wait for the job's lock (L35).
  *
  * <p>Most callers only find out that their period is already done, so a caller looks at the job's latest run while
- * requesting the lock, and leaves the queue as soon as it knows enough. A look can only make a caller skip: permission
+ * requesting the lock, and leaves the queue as soon as it knows enough. A poll can only make a caller skip: permission
  * to run always comes from {@link Run#begin}.
  *
  * <p>A busy lock alone is no reason to skip. Its holder may be another caller that is about to find the period done, or
  * a process that is not running the job at all, and skipping would then leave the period without a run.
  */
-final class Looks {
+final class RunPoller {
     /** How long a job that is due waits for its lock, if the holder is not running the job. */
     private static final long JOB_WAIT = 5 * Clerk.SECOND;
-    /** The pause between looks starts at the minimum and doubles up to the maximum. */
+    /** The pause between polls starts at the minimum and doubles up to the maximum. */
     private static final long PAUSE_MIN = 10 * Clerk.MS;
 
     private static final long PAUSE_MAX = 500 * Clerk.MS;
@@ -35,8 +35,8 @@ final class Looks {
     private final Instant end;
     /** Whether the period was already over when the call began, which means that it was chosen on purpose. */
     private final boolean isBackfill;
-    /** Completes after the first look, even if it failed. */
-    private final Promise<Boolean> hasLooked = new Promise<>();
+    /** Completes after the first poll, even if it failed. */
+    private final Promise<Boolean> firstPoll = new Promise<>();
 
     private @Nullable LockWaiter waiter;
     private boolean isRunning;
@@ -46,7 +46,7 @@ final class Looks {
     /** Cancels the current call or pause. */
     private Runnable cancel = () -> {};
 
-    Looks(Clerk clerk, String name, Instant start, Instant end) {
+    RunPoller(Clerk clerk, String name, Instant start, Instant end) {
         this.clerk = clerk;
         this.name = name;
         this.start = start;
@@ -54,7 +54,7 @@ final class Looks {
         isBackfill = periodLeftMs() <= 0;
     }
 
-    /** Call it in the step in which the waiter arrives, so that the first look shares a commit with its acquire. */
+    /** Call it in the step in which the waiter arrives, so that the first poll shares a commit with its acquire. */
     void begin(LockWaiter waiter) {
         this.waiter = waiter;
         poll();
@@ -78,7 +78,7 @@ final class Looks {
     /** Call it once, when the waiter starts waiting for a holder or an earlier waiter. */
     void onQueued() {
         isQueued = true;
-        if (hasLooked.isDone()) {
+        if (firstPoll.isDone()) {
             askHolder();
         }
     }
@@ -86,8 +86,8 @@ final class Looks {
     /** Call it outside a step, once the caller holds the lock. Returns {@link #done}. */
     Answers.@Nullable Mark awaitFirstPoll() throws InterruptedException {
         try {
-            if (!hasLooked.isDone()) {
-                hasLooked.await(clerk.get(clerk::answerTimeout));
+            if (!firstPoll.isDone()) {
+                firstPoll.await(clerk.get(clerk::answerTimeout));
             }
             return done;
         } finally {
@@ -95,10 +95,10 @@ final class Looks {
         }
     }
 
-    /** Called when the wait is over. If it succeeded, the first look continues. */
+    /** Called when the wait is over. If it succeeded, the first poll continues. */
     void end(boolean isAcquired) {
         isOver = true;
-        if (!isAcquired || hasLooked.isDone()) {
+        if (!isAcquired || firstPoll.isDone()) {
             cancel.run();
         }
     }
@@ -118,7 +118,7 @@ final class Looks {
             done = latest.run();
             skip();
         }
-        hasLooked.complete(true);
+        firstPoll.complete(true);
         if (isQueued) {
             askHolder();
         }
